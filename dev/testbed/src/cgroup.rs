@@ -3,9 +3,6 @@ use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// `CPUWeight=` in the packaged unit. The default of 100 is 1,024 shares in version 1.
-const CPU_WEIGHT: usize = 200;
-
 /// A cgroup with the memory limit of the packaged unit and no swap, which is removed on drop.
 #[derive(Debug)]
 pub struct MemoryCgroup {
@@ -18,6 +15,8 @@ pub struct MemoryCgroup {
 impl MemoryCgroup {
     /// `MemoryMax=` in the packaged unit, in bytes.
     pub const MEMORY_MAX: usize = 256 << 20;
+    /// `CPUWeight=` in the packaged unit. The default of 100 is 1,024 shares in version 1.
+    pub const CPU_WEIGHT: usize = 200;
 
     /// Creates the cgroup, in version 1 or 2.
     ///
@@ -71,7 +70,7 @@ impl MemoryCgroup {
     pub fn add_cpu_weight(&mut self) -> Result<PathBuf> {
         let version_2 = self.path.join("cpu.weight");
         if version_2.exists() {
-            fs::write(version_2, CPU_WEIGHT.to_string())?;
+            fs::write(version_2, MemoryCgroup::CPU_WEIGHT.to_string())?;
             return Ok(self.processes_file());
         }
         let path = self
@@ -80,7 +79,7 @@ impl MemoryCgroup {
         fs::create_dir(&path).context("cannot create a CPU cgroup")?;
         fs::write(
             path.join("cpu.shares"),
-            (CPU_WEIGHT * 1024 / 100).to_string(),
+            (MemoryCgroup::CPU_WEIGHT * 1024 / 100).to_string(),
         )?;
         Ok(path.join("cgroup.procs"))
     }

@@ -1,7 +1,11 @@
 //! Measures the time for a pushed value to reach a client of another node, with and without load.
+//!
+//! The load and the client share one cgroup, as users' programs do. One pair of daemons is in that
+//! cgroup too, as if started by hand. The other has the CPU weight of the packaged unit.
 
 use super::estimate::Timings;
 use super::pair::{Pair, Updater, update};
+use super::weight::CpuGroup;
 use super::{Options, Part};
 use crate::load::Load;
 use crate::table::Table;
@@ -15,25 +19,31 @@ pub(super) const PART: Part = Part {
     name: "delay",
     title: "dproc: delay of an update under load",
     published: "under load, round trips vary much more in user space than in the kernel.",
-    needs_root: false,
+    needs_root: true,
     run,
 };
 
 const ROUNDS: usize = 10;
-const ROUND_TIME: Duration = Duration::from_secs(1);
+const ROUND_TIME: Duration = Duration::from_millis(1500);
 /// Time before each measurement, so that all threads involved are asleep.
 const PAUSE: Duration = Duration::from_millis(2);
 const MESSAGE_BYTES: usize = 32;
 
 fn run(options: &Options) -> Result<Table> {
     let rounds = options.repetitions(ROUNDS);
-    let pair = Pair::start(&options.peermon)?;
-    let mut updater = Updater::new(&pair)?;
+    let _users = CpuGroup::for_benchmark()?;
+    let packaged = Pair::start(&options.peermon)?;
+    let _units = [
+        CpuGroup::for_daemon(&packaged.source)?,
+        CpuGroup::for_daemon(&packaged.subscriber)?,
+    ];
+    let by_hand = Pair::start(&options.peermon)?;
+    let mut updaters = [Updater::new(&packaged)?, Updater::new(&by_hand)?];
     let mut socket = connect_to_echo()?;
 
-    let idle = measure(&mut updater, &mut socket, rounds)?;
+    let idle = measure(&mut updaters, &mut socket, rounds)?;
     let load = Load::start()?;
-    let loaded = measure(&mut updater, &mut socket, rounds)?;
+    let loaded = measure(&mut updaters, &mut socket, rounds)?;
     drop(load);
 
     let headers = [
@@ -44,7 +54,11 @@ fn run(options: &Options) -> Result<Table> {
         "Loaded, p99",
     ];
     let mut table = Table::new(&format!("Rounds: {rounds}."), &headers);
-    let names = ["Update through two daemons", "Bare TCP round trip"];
+    let names = [
+        "Update, with the packaged CPU weight",
+        "Update, without it",
+        "Bare TCP round trip",
+    ];
     for ((name, idle), loaded) in names.into_iter().zip(idle).zip(loaded) {
         let cells = [idle.cells(), loaded.cells()].concat();
         table.rows.push([vec![name.into()], cells].concat());
@@ -66,27 +80,34 @@ fn connect_to_echo() -> Result<TcpStream> {
     Ok(socket)
 }
 
-/// Alternates between an update and a TCP round trip, and returns their times in that order.
-fn measure(updater: &mut Updater, socket: &mut TcpStream, rounds: usize) -> Result<[Timings; 2]> {
+/// Takes turns between an update through each of `updaters` and a TCP round trip, and returns their
+/// times in that order.
+fn measure(
+    updaters: &mut [Updater; 2],
+    socket: &mut TcpStream,
+    rounds: usize,
+) -> Result<[Timings; 3]> {
     let request = update(1);
     let mut message = [0; MESSAGE_BYTES];
-    let mut timings = [Timings::default(), Timings::default()];
+    let mut timings = <[Timings; 3]>::default();
     for _ in 0..rounds {
-        let mut updates = Vec::new();
-        let mut round_trips = Vec::new();
+        let mut round = <[Vec<f64>; 3]>::default();
         let end = Instant::now() + ROUND_TIME;
-        while updates.len() < Timings::ROUND_MIN || Instant::now() < end {
-            thread::sleep(PAUSE);
-            updates.push(updater.time(&request)?);
+        while round[0].len() < Timings::ROUND_MIN || Instant::now() < end {
+            for (updater, times) in updaters.iter_mut().zip(&mut round) {
+                thread::sleep(PAUSE);
+                times.push(updater.time(&request)?);
+            }
 
             thread::sleep(PAUSE);
             let started = Instant::now();
             socket.write_all(&message)?;
             socket.read_exact(&mut message)?;
-            round_trips.push(started.elapsed().as_secs_f64());
+            round[2].push(started.elapsed().as_secs_f64());
         }
-        timings[0].push(updates);
-        timings[1].push(round_trips);
+        for (timings, times) in timings.iter_mut().zip(round) {
+            timings.push(times);
+        }
     }
     Ok(timings)
 }

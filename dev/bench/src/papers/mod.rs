@@ -15,6 +15,7 @@ mod sizes;
 mod slowdown;
 mod speedups;
 mod throughput;
+mod weight;
 
 use crate::table::Table;
 use anyhow::{Result, ensure};

@@ -1,6 +1,10 @@
 //! Compares the ways of reading a remote node's load with reading the local `/proc/loadavg`.
+//!
+//! The daemons and the mount have the CPU weights of their packaged units. The reader shares a cgroup
+//! with the load.
 
 use super::estimate::Timings;
+use super::weight::{CpuGroup, DEFAULT_WEIGHT};
 use super::{Options, Part};
 use crate::load::Load;
 use crate::table::Table;
@@ -39,6 +43,7 @@ struct Method<'a> {
 }
 
 fn run(options: &Options) -> Result<Table> {
+    let _users = CpuGroup::for_benchmark()?;
     let mounts = [
         Mount::start(&options.peermon, None)?,
         Mount::start(&options.peermon, Some(DELAY))?,
@@ -139,6 +144,7 @@ struct Mount {
     daemons: [Daemon; 2],
     directory: TestDir,
     _network: RoutedPath,
+    _units: [CpuGroup; 3],
 }
 
 impl Mount {
@@ -153,11 +159,17 @@ impl Mount {
         let mut mount = daemons[0].command("mount");
         mount.arg(directory.path().join("cluster"));
         let process = Process::spawn(&mut mount)?.stop_with(Signal::TERM);
+        let units = [
+            CpuGroup::for_daemon(&daemons[0])?,
+            CpuGroup::for_daemon(&daemons[1])?,
+            CpuGroup::new(process.id(), DEFAULT_WEIGHT)?,
+        ];
         Ok(Mount {
             _process: process,
             daemons,
             directory,
             _network: network,
+            _units: units,
         })
     }
 }

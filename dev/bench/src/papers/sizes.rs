@@ -29,8 +29,9 @@ const WINDOWS: usize = 6;
 const WINDOW: Duration = Duration::from_secs(12);
 const MIB: f64 = 1024.0 * 1024.0;
 const KEY: [u8; 32] = [2; 32];
-/// Time for the link to the seed to close and for on-demand collectors to go idle.
-const SETTLE: Duration = Duration::from_secs(40);
+/// Time for the link to the seed to close, for on-demand collectors to go idle, and for the work
+/// that is put off during a daemon's first minute.
+const SETTLE: Duration = Duration::from_secs(80);
 
 fn run(options: &Options) -> Result<Table> {
     let peermon = &options.peermon;

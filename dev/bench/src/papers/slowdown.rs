@@ -36,6 +36,8 @@ const PAIRS: usize = 50;
 const INPUT_BYTES: u64 = 12 << 20;
 /// Time for the daemons to finish the work that follows their start.
 const SETTLE: Duration = Duration::from_secs(10);
+/// The CPUs of each machine in the paper.
+const PAPER_CPUS: f64 = 4.0;
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 const WATCHED: [&str; 10] = [
     "cpu.busy",
@@ -113,7 +115,12 @@ impl Experiment {
         let rate = samples as f64 / started.elapsed().as_secs_f64();
 
         let note = format!("Pairs of runs: {pairs}. The subscriber got {rate:.0} values a second.");
-        let headers = ["The daemon", "Run time, % more", "Waiting for the CPU, %"];
+        let headers = [
+            "The daemon",
+            "Run time, % more",
+            "Waiting for the CPU, %",
+            "Run time as a share of four CPUs, %",
+        ];
         let mut table = Table::new(&note, &headers);
         table.rows = vec![
             row("With the default settings", &unwatched),
@@ -174,18 +181,22 @@ impl Experiment {
     }
 }
 
-/// Returns the increase in each time, as a percentage of the run time without the daemon.
+/// Returns the increase in each time, as a percentage of the run time without the daemon. The last
+/// cell is calculated: it spreads the same lost time over the CPUs of one of the paper's machines.
 fn row(name: &str, comparisons: &[Comparison]) -> Vec<String> {
     let increase = |time: fn(&Run) -> f64| {
         let pairs = comparisons
             .iter()
             .map(|it| (time(&it.shared) - time(&it.alone), it.alone.elapsed));
-        Estimate::ratio(pairs).times(100.0).to_string()
+        Estimate::ratio(pairs).times(100.0)
     };
     vec![
         name.into(),
-        increase(|run| run.elapsed),
-        increase(|run| run.waiting),
+        increase(|run| run.elapsed).to_string(),
+        increase(|run| run.waiting).to_string(),
+        increase(|run| run.elapsed)
+            .times(1.0 / PAPER_CPUS)
+            .to_string(),
     ]
 }
 

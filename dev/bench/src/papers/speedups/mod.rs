@@ -4,6 +4,9 @@
 //! round deals the loads out again, asks for many placements, and then times each kind of job on
 //! every machine. That gives the run time of every placement, so a lucky or unlucky choice adds no
 //! noise. A parallel job's processes do not communicate, so its time is that of the slowest.
+//!
+//! A speed-up mostly measures how unequal the machines are. So the table also has that of a perfect
+//! choice, which takes the machines that turned out to be fastest in each round.
 
 mod machine;
 mod task;
@@ -83,6 +86,9 @@ const RANKINGS: [Ranking; 3] = [
     },
 ];
 
+/// The position in [`RANKINGS`] of the default ranking.
+const BOTH: usize = 2;
+
 /// A kind of job.
 struct Kind {
     name: &'static str,
@@ -129,6 +135,7 @@ type Placement = Vec<usize>;
 /// The mean run times of one kind of job in one round, in seconds.
 struct Times {
     random: f64,
+    perfect: f64,
     /// One for each of [`RANKINGS`].
     ranked: Vec<f64>,
 }
@@ -172,6 +179,7 @@ fn run(options: &Options) -> Result<Table> {
             let ranked = placements[index].iter().map(|it| mean_time(it, &seconds));
             times[index].push(Times {
                 random: mean_time(&place_randomly(kind.machines, &mut rng), &seconds),
+                perfect: perfect_time(kind.machines, &seconds),
                 ranked: ranked.collect(),
             });
         }
@@ -249,6 +257,13 @@ fn mean_time(placements: &[Placement], seconds: &[f64]) -> f64 {
     Estimate::mean(placements.iter().map(slowest)).value
 }
 
+/// Returns the run time on the `count` fastest machines.
+fn perfect_time(count: usize, seconds: &[f64]) -> f64 {
+    let mut sorted = seconds.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    sorted[count - 1]
+}
+
 /// Formats the `times` of each kind of job in each round.
 fn table(setup: &str, times: &[Vec<Times>]) -> Table {
     let mut headers = vec!["Ranking"];
@@ -274,6 +289,16 @@ fn table(setup: &str, times: &[Vec<Times>]) -> Table {
         table.rows.push(row);
     }
 
+    table
+        .rows
+        .push(ratio_row("Perfect choice", times, 1.0, |it| {
+            (it.random, it.perfect)
+        }));
+    let share = |it: &Times| (it.perfect, it.ranked[BOTH]);
+    table
+        .rows
+        .push(ratio_row("Both, as % of perfect", times, 100.0, share));
+
     let list = |names: &[String]| match names {
         [] => "none".to_string(),
         _ => names.join(", "),
@@ -284,6 +309,20 @@ fn table(setup: &str, times: &[Vec<Times>]) -> Table {
         list(&unclear)
     );
     table
+}
+
+/// Returns a row with `scale` times the ratio of two run times, for each kind of job.
+fn ratio_row(
+    name: &str,
+    times: &[Vec<Times>],
+    scale: f64,
+    pair: fn(&Times) -> (f64, f64),
+) -> Vec<String> {
+    let ratios = times
+        .iter()
+        .map(|rounds| Estimate::ratio(rounds.iter().map(pair)));
+    let cells = ratios.map(|ratio| ratio.times(scale).to_string());
+    std::iter::once(name.to_string()).chain(cells).collect()
 }
 
 fn below(limit: usize, rng: &mut impl RngCore) -> usize {
@@ -311,6 +350,15 @@ mod tests {
     }
 
     #[test]
+    fn perfect_choice_waits_for_the_slowest_of_the_fastest_machines() {
+        let seconds = [8.0, 1.0, 4.0, 2.0];
+        assert_eq!(
+            [1, 3].map(|count| perfect_time(count, &seconds)),
+            [1.0, 4.0]
+        );
+    }
+
+    #[test]
     fn random_placements_meet_a_slow_machine_in_proportion() {
         let mut seconds = [0.0; MACHINES];
         seconds[5] = 1.0;
@@ -322,6 +370,7 @@ mod tests {
     fn only_a_whole_interval_below_one_counts_as_slower() {
         let rounds = [[4.0, 1.5, 1.0], [4.1, 2.9, 1.0], [3.9, 2.5, 1.0]].map(|ranked| Times {
             random: 2.0,
+            perfect: 1.0,
             ranked: ranked.into(),
         });
         let note = table("", &[rounds.into()]).title;
