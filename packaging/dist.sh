@@ -70,6 +70,25 @@ for arch in $(printf '%s\n' "$host" "$@" | sort -u); do
 done
 
 rm -rf "$target/dist"
+mkdir -p "$target/dist"
+
+# The small client for path tests is one file, which visitors run without installing it.
+build_client() {
+    cargo zigbuild --profile dist --locked -p peermon-path --target "$1" --config 'profile.dist.strip="symbols"'
+}
+for arch; do
+    build_client "$arch-unknown-linux-gnu.$glibc"
+    packaging/check-glibc.sh "$(binary "$arch")-path" "$glibc"
+    cp "$(binary "$arch")-path" "$target/dist/peermon-path-linux-$arch"
+done
+windows=x86_64-pc-windows-gnu
+if [ -d "$(rustc --print target-libdir --target "$windows")" ]; then
+    build_client "$windows"
+    cp "$CARGO_TARGET_DIR/$windows/dist/peermon-path.exe" "$target/dist/peermon-path-windows-x86_64.exe"
+else
+    echo "Skipping peermon-path for Windows: it needs  rustup target add $windows" >&2
+fi
+
 for arch; do
     licences "$arch-unknown-linux-gnu" >"$target/licences.md"
     packaging/package.sh --generator "$(binary "$host")" --licences "$target/licences.md" \

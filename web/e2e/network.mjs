@@ -21,6 +21,9 @@ try {
 
   await page.getByLabel("Test result").getByText("Path MTU").waitFor();
   await page.getByLabel("Recent tests").getByRole("link", { name: path }).waitFor();
+
+  await page.getByRole("button", { name: "Create ticket" }).click();
+  await page.getByText(/^peermon path 'http:.*ticket=/).waitFor();
   if (process.env.SCREENSHOT)
     await page.screenshot({ path: process.env.SCREENSHOT, fullPage: true });
   assert.deepEqual(violations, { externalRequests: [], errors: [] });

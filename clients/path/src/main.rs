@@ -23,10 +23,15 @@ Usage: peermon-path [--anonymize] [--json] URL
   URL          The output of `peermon path ticket` on the node
   --anonymize  Do not record this host's name or address
   --json       Print the report as JSON
+
+This measures latency and TCP transfers. It cannot see the route, its MTU or this
+host's network card. On Linux, `peermon path URL` runs the full test instead.
 ";
 
 /// Longer than any step takes.
 const TIMEOUT: Duration = Duration::from_secs(12);
+/// How often a stalled transfer checks the time.
+const TICK: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 const PINGS: usize = 10;
 
@@ -90,16 +95,43 @@ fn run() -> io::Result<String> {
         .flat_map(|index| random.hash_one(index).to_ne_bytes())
         .collect();
     eprintln!("Measuring download speed ...");
-    let mut stream = post(server, &format!("download?test={test}"), 0)?;
-    let start = Instant::now();
-    while start.elapsed() < TIMEOUT && matches!(stream.read(&mut block), Ok(1..)) {}
+    for route in ["download", "paced-download"] {
+        let stream = post(server, &format!("{route}?test={test}"), 0)?;
+        transfer(&stream, |mut stream| stream.read(&mut block))?;
+    }
 
     eprintln!("Measuring upload speed ...");
-    let mut stream = post(server, &format!("upload?test={test}"), 1 << 40)?;
-    let start = Instant::now();
-    while start.elapsed() < TIMEOUT && stream.write(&block).is_ok() {}
+    for route in ["upload", "paced-upload"] {
+        let stream = post(server, &format!("{route}?test={test}"), 1 << 40)?;
+        transfer(&stream, |mut stream| stream.write(&block))?;
+    }
 
     call(server, &format!("finish?test={test}&format={format}"))
+}
+
+/// Repeats `step` until the node ends the transfer, or it has stalled for too long.
+fn transfer(
+    stream: &TcpStream,
+    mut step: impl FnMut(&TcpStream) -> io::Result<usize>,
+) -> io::Result<()> {
+    stream.set_read_timeout(Some(TICK))?;
+    stream.set_write_timeout(Some(TICK))?;
+    let start = Instant::now();
+    while start.elapsed() < TIMEOUT {
+        match step(stream) {
+            Ok(1..) => {}
+            Err(error) if is_timeout(&error) => {}
+            _ => break,
+        }
+    }
+    Ok(())
+}
+
+fn is_timeout(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
+    )
 }
 
 fn post(server: SocketAddr, target: &str, length: u64) -> io::Result<TcpStream> {
@@ -112,6 +144,8 @@ fn post(server: SocketAddr, target: &str, length: u64) -> io::Result<TcpStream> 
     stream.set_write_timeout(Some(TIMEOUT))?;
     let head =
         format!("POST /{target} HTTP/1.1\r\nHost: {server}\r\nContent-Length: {length}\r\n\r\n");
+    // The head must not share a large packet with the data that follows.
+    stream.set_nodelay(true)?;
     stream.write_all(head.as_bytes())?;
     Ok(stream)
 }
@@ -121,7 +155,18 @@ fn call(server: SocketAddr, target: &str) -> io::Result<String> {
     let mut response = String::new();
     post(server, target, 0)?
         .take(RESPONSE_BYTES_MAX)
-        .read_to_string(&mut response)?;
+        .read_to_string(&mut response)
+        .map_err(|error| {
+            let problem = if is_timeout(&error) {
+                "stalled".into()
+            } else {
+                format!("failed: {error}")
+            };
+            io::Error::other(format!(
+                "the connection to {server} {problem}; for a diagnosis, run `peermon path URL` on \
+                 Linux with a new ticket"
+            ))
+        })?;
     response.retain(|c| c == '\n' || !c.is_control());
     match response.split_once("\n\n") {
         Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.into()),
@@ -190,6 +235,14 @@ fn host_id() -> String {
     })
 }
 
+/// Escapes no more than it must, so that a request is small enough to pass an MTU black hole.
 fn encode(text: &str) -> String {
-    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+    let escape = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    text.bytes().map(escape).collect()
 }

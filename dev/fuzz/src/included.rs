@@ -29,7 +29,10 @@ pub(crate) fn decode_xor_chunk(chunk: &[u8]) -> Option<()> {
 
 /// Returns whether a request to the public path test server is well formed.
 pub(crate) async fn read_public_request(stream: tokio::net::TcpStream) -> bool {
-    request::Request::read(stream).await.is_some()
+    let address = ([192, 0, 2, 1], 1).into();
+    request::Request::read(stream, address, address)
+        .await
+        .is_some()
 }
 
 /// Replaces the error type of `peermon-backends`.

@@ -60,6 +60,7 @@ pub const TARGETS: &[Target] = &[
     paths::IPERF3,
     paths::MEASUREMENTS,
     paths::PUBLIC_REQUEST,
+    paths::VISIT_MESSAGE,
     paths::STAMP,
     prometheus::ALERTMANAGER_FILE,
     prometheus::MATCHERS,

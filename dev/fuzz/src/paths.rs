@@ -91,6 +91,18 @@ pub(crate) const PUBLIC_REQUEST: Target = Target {
     },
 };
 
+pub(crate) const VISIT_MESSAGE: Target = Target {
+    name: "path-visit",
+    run: |input| peermon_paths::fuzzing::visit_message(input).then_some(()),
+    seeds: || {
+        texts(&[
+            r#"{"hello": {"name": "laptop", "facts": {"mtu": 1500, "qdiscs": [{"kind": "fq"}]}}}"#,
+            r#"{"answer": {"id": 1, "result": {"Ok": {"bytes": 5}}}}"#,
+            r#"{"step": {"id": 1, "action": "Reach", "duration": {"secs": 1, "nanos": 0}}}"#,
+        ])
+    },
+};
+
 fn now() -> NtpTime {
     NtpTime::from_unix(Duration::from_secs(1_800_000_000))
 }

@@ -3,6 +3,22 @@
 use crate::Measurements;
 use std::net::Ipv4Addr;
 
+impl Measurements {
+    /// Removes what identifies B, which is a visitor: its address, its interface and the routers on the way.
+    pub fn anonymize_visitor(&mut self) {
+        let node = self.a.clone();
+        let name = self.b.name.clone();
+        // The node writes this, and refers to the visitor only by that name.
+        let interrupted = self.interrupted.take();
+        apply(self);
+
+        self.a = node;
+        self.b.name = name;
+        self.b.address = None;
+        self.interrupted = interrupted;
+    }
+}
+
 /// Replaces names with placeholders, and addresses with ones reserved for documentation.
 pub(crate) fn apply(measurements: &mut Measurements) {
     for (host, name, number) in [

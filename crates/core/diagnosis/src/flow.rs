@@ -247,6 +247,11 @@ impl<'a> Flow<'a> {
             .is_some_and(|route| !route.reachable)
     }
 
+    /// Returns whether one end is a browser or the small client, so that only A's TCP counters are known.
+    pub(crate) fn is_http_only(&self) -> bool {
+        self.all.b.http_only
+    }
+
     /// Returns whether not one full-size segment arrived, on a path whose MTU probes could not measure.
     pub(crate) fn may_hide_black_hole(&self) -> bool {
         let is_stalled = |tcp: &Transfer| {

@@ -30,11 +30,14 @@ pub fn small_segments(known: &Measurements, direction: Direction) -> bool {
     flow.black_hole().is_some() || flow.may_hide_black_hole()
 }
 
-/// Returns the rate of a transfer that fills no queue, if TCP has retransmitted and no UDP stream can tell why.
+/// Returns the rate of a transfer that fills no queue, if TCP has lost segments and no UDP stream can tell why.
 pub fn paced_transfer(known: &Measurements, direction: Direction) -> Option<f64> {
     let flow = Flow::new(known, direction);
     let rate = flow.leg.throughput().filter(|rate| *rate >= STALLED)?;
-    (flow.is_udp_blocked() && flow.tcp_info()?.retransmits > 0).then_some(0.6 * rate)
+    let arrivals = flow.transfer()?.arrivals.as_ref();
+    let has_lost = flow.tcp_info().is_some_and(|info| info.retransmits > 0)
+        || arrivals.is_some_and(|arrivals| arrivals.after_gap > 0);
+    ((flow.is_udp_blocked() || flow.is_http_only()) && has_lost).then_some(0.6 * rate)
 }
 
 /// Returns the packet size of an overload, which finds the sustained capacity, the depth of the

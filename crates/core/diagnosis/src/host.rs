@@ -14,6 +14,10 @@ pub struct Endpoint {
     pub id: Option<String>,
     /// Whether the host is outside the cluster.
     pub external: bool,
+    /// Whether the host came to A's port for tickets, and opened every connection itself.
+    pub visitor: bool,
+    /// Whether that visitor is a browser or the small client, which sends no probes and measures nothing.
+    pub http_only: bool,
     /// The address and port under test.
     pub address: Option<SocketAddr>,
     /// The address that would have been tested if the host had answered there.
@@ -165,6 +169,11 @@ pub struct Dns {
 }
 
 impl Endpoint {
+    /// Returns whether the host runs sub-tests of its own.
+    pub(crate) fn measures(&self) -> bool {
+        !self.external || (self.visitor && !self.http_only)
+    }
+
     /// Returns the increase of a counter over all sub-tests.
     pub(crate) fn total(&self, counter: &str) -> f64 {
         self.usage.values().map(|usage| usage.count(counter)).sum()

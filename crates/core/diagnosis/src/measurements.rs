@@ -50,7 +50,7 @@ pub struct Leg {
     pub large_packets: Option<UdpStream>,
     /// Many small UDP packets, much slower than the path carries them.
     pub small_packets: Option<UdpStream>,
-    /// One TCP stream that is slower than the first. It stands in for `large_packets` where UDP is blocked.
+    /// One TCP stream that is slower than the first. It stands in for `large_packets` where there is no UDP.
     pub paced: Option<Transfer>,
     /// One Reno stream, which fills the bottleneck's queue.
     pub loaded: Option<Transfer>,
@@ -200,8 +200,20 @@ pub struct Transfer {
     pub bits_per_second: f64,
     /// The sender's statistics.
     pub tcp_info: Option<TcpInfo>,
+    /// The receiver's statistics, if the sender has none.
+    pub arrivals: Option<Arrivals>,
     /// The round-trip time during the transfer.
     pub rtt: Option<Delay>,
+}
+
+/// What the receiver's `TCP_INFO` shows of a transfer, after the warm-up.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Arrivals {
+    /// Data segments received.
+    pub segments: u64,
+    /// How many of them arrived while an earlier one was missing.
+    pub after_gap: u64,
 }
 
 /// The sender's `TCP_INFO`. Counts cover all streams, and other values describe the first.

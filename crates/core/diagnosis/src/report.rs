@@ -98,7 +98,9 @@ fn conclude(measurements: &Measurements, findings: &[Finding]) -> (Verdict, Stri
         .unwrap_or_default();
     let gaps: String = findings
         .iter()
-        .filter(|finding| finding.rule == rules::UNEXPLAINED)
+        .filter(|finding| {
+            [rules::UNEXPLAINED, rules::LIMITED_TEST].contains(&finding.rule.as_str())
+        })
         .map(|gap| gap.summary.clone() + " ")
         .collect();
     if let Some(top) = findings.first().filter(|top| top.severity > Severity::Info) {

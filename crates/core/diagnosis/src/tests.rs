@@ -387,3 +387,35 @@ fn faults_are_found_where_udp_is_blocked() {
             .reordered = 50;
     });
 }
+
+#[test]
+fn browser_test_is_never_ok() {
+    fn paced_upload(path: &mut Measurements, after_gap: u64) {
+        path.b.http_only = true;
+        path.reverse.paced = Some(Transfer {
+            arrivals: Some(Arrivals {
+                segments: 2000,
+                after_gap,
+            }),
+            ..Transfer::default()
+        });
+    }
+    let check = |verdict, rule: &str, change| {
+        let report = diagnose(change);
+        assert_eq!((report.verdict, &*report.findings[0].rule), (verdict, rule));
+        assert!(report.summary.contains("`peermon path URL`"));
+    };
+
+    check(Verdict::Inconclusive, "limited_test", |path| {
+        paced_upload(path, 8)
+    });
+    check(Verdict::Problem, "loss", |path| paced_upload(path, 200));
+    check(Verdict::Problem, "stalled_transfer", |path| {
+        path.b.http_only = true;
+        path.forward.tcp = transfer(0.0);
+    });
+    check(Verdict::Problem, "stalled_transfer", |path| {
+        path.b.http_only = true;
+        path.reverse.tcp = None;
+    });
+}

@@ -252,7 +252,7 @@ impl Call for CreatePathTicket {
 /// Permission for one test from outside the cluster.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct PathTicket {
-    /// The address for a browser or for `peermon-path`.
+    /// The address for `peermon path`, a browser or `peermon-path`.
     pub url: String,
     /// The end of its validity, in Unix seconds.
     pub expires: Timestamp,

@@ -101,10 +101,9 @@ async fn search(
 
     let found = on_thread(move |_| {
         let _held = permit;
-        let interface = host::interface_towards(address).unwrap_or_default();
-        let mtu = host::facts(&interface).mtu;
+        let mtu = host::facts_towards(address).mtu;
         let mtu = mtu.ok_or(std::io::ErrorKind::NotFound)?;
-        route::black_hole(SocketAddr::new(address, request.port), mtu)
+        route::black_hole(SocketAddr::new(address, request.port).into(), mtu)
     });
     let found = found.await;
     found.map_err(|error| local.failure("measure the path MTU", &error))

@@ -60,11 +60,11 @@ options! {
         #[serde(with = "Boolean")]
         reflector: bool = false, Reload;
 
-        /// Serve the browser test to visitors who have no ticket.
+        /// Let visitors who have no ticket run tests, in a browser or with `peermon path URL`.
         #[serde(with = "Boolean")]
         browser: bool = false, Reload;
 
-        /// Listen address for tests with hosts outside the cluster, such as "0.0.0.0:19814".
+        /// TCP and UDP address for tests with hosts outside the cluster, such as "0.0.0.0:19814".
         /// With "", the node's advertised address is used. Open only while in use.
         #[serde(with = "Optional::<Parsed<SocketAddr>>")]
         public_listen: Option<SocketAddr> = None, Reload;

@@ -2,10 +2,12 @@
 
 use crate::api::{PathEvent, RunPathTest};
 use crate::local::Local;
-use crate::plan::{Plan, SubTest};
+use crate::plan::{Plan, SubTest, check_duration};
 use crate::protocol::{Action, Open, Opened, STEP_MARGIN, Step, Target};
 use crate::store::Store;
+use crate::tester::Limits;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use peermon_api::{Caller, Error, Stream};
 use peermon_diagnosis::follow_up::{self, Paced};
 use peermon_diagnosis::stream::UdpStream;
@@ -13,6 +15,7 @@ use peermon_diagnosis::{Direction, Endpoint, Leg, Measurements};
 use peermon_model::NodeId;
 use peermon_runtime::Context;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -56,7 +59,8 @@ pub(crate) async fn run(
     cx.clone().spawn(async move {
         let may_follow_up = |time| local.charge_user(&caller, time).is_ok();
         let [a, b] = [A, B].map(|end| test.ends[end].endpoint.name.clone());
-        let measure = test.measure(&plan, &events, may_follow_up);
+        let report_progress = |event| drop(events.try_send(Ok(event)));
+        let measure = test.measure(&plan.subtests, report_progress, may_follow_up);
         let addresses = plan.addresses.map(|address| Some(address.ip()));
         let work = async { tokio::join!(measure, store.baseline(&a, &b, addresses)) };
         let (outcome, baseline) = tokio::select! {
@@ -73,8 +77,64 @@ pub(crate) async fn run(
     Ok(Box::pin(ReceiverStream::new(receiver)))
 }
 
-struct Test {
+/// Runs actions on one end of a test.
+pub(crate) trait Driver: Send + Sync {
+    /// Runs `action` for `duration`, at no more than `rate` bits per second, and returns its result.
+    fn step(
+        &self,
+        action: Action,
+        duration: Duration,
+        rate: Option<f64>,
+    ) -> BoxFuture<'_, Result<Value, Error>>;
+}
+
+/// A member's session.
+struct Member {
     cx: Context,
+    node: NodeId,
+    session: String,
+    /// How the member reaches the other end.
+    other: Target,
+}
+
+impl Driver for Member {
+    fn step(
+        &self,
+        action: Action,
+        duration: Duration,
+        rate: Option<f64>,
+    ) -> BoxFuture<'_, Result<Value, Error>> {
+        let step = Step {
+            session: self.session.clone(),
+            action,
+            target: self.other,
+            duration,
+            rate,
+        };
+        Box::pin(async move { self.cx.peer_call(self.node, &step).await })
+    }
+}
+
+/// One end of a test, and what it has measured.
+pub(crate) struct End {
+    /// Absent for a server outside the cluster.
+    driver: Option<Box<dyn Driver>>,
+    endpoint: Endpoint,
+    leg: Leg,
+}
+
+impl End {
+    pub(crate) fn new(endpoint: Endpoint, driver: Option<Box<dyn Driver>>) -> End {
+        End {
+            driver,
+            endpoint,
+            leg: Leg::default(),
+        }
+    }
+}
+
+/// A test in progress.
+pub(crate) struct Test {
     request: RunPathTest,
     ends: [End; 2],
     latency: Option<peermon_diagnosis::Probes>,
@@ -84,47 +144,28 @@ struct Test {
     has_follow_ups: bool,
 }
 
-struct End {
-    /// Absent for a server outside the cluster.
-    session: Option<(NodeId, String)>,
-    target: Target,
-    endpoint: Endpoint,
-    leg: Leg,
-}
-
 impl Test {
+    /// Prepares a test that keeps to all the `limits`.
+    pub(crate) fn new(request: RunPathTest, ends: [End; 2], limits: &[Limits]) -> Box<Test> {
+        let rates = limits.iter().filter_map(|limits| limits.max_rate);
+        let durations = limits.iter().map(|limits| limits.max_duration);
+        Box::new(Test {
+            cap: rates.chain(request.cap_bits_per_second).reduce(f64::min),
+            max_duration: durations.min().unwrap_or(Duration::MAX),
+            has_follow_ups: ends[B].driver.is_some(),
+            request,
+            ends,
+            latency: None,
+            started: Instant::now(),
+        })
+    }
+
     /// Reserves both ends, until the returned streams are dropped.
     async fn open(
         cx: &Context,
         plan: &Plan,
         request: RunPathTest,
     ) -> Result<(Box<Test>, Vec<Stream<Opened>>), Error> {
-        let ends = plan.addresses.map(|address| End {
-            session: None,
-            target: Target {
-                udp: address,
-                tcp: address,
-                token: None,
-            },
-            endpoint: Endpoint {
-                name: request.b.clone(),
-                external: true,
-                address: Some(address),
-                ..Endpoint::default()
-            },
-            leg: Leg::default(),
-        });
-        let mut test = Box::new(Test {
-            cx: cx.clone(),
-            cap: request.cap_bits_per_second,
-            request,
-            ends,
-            latency: None,
-            max_duration: Duration::MAX,
-            started: Instant::now(),
-            has_follow_ups: plan.nodes[B].is_some(),
-        });
-
         // A fixed order lets one of two simultaneous tests between the same nodes succeed.
         let order = if plan.nodes[A] < plan.nodes[B] {
             [A, B]
@@ -132,6 +173,7 @@ impl Test {
             [B, A]
         };
         let mut sessions = Vec::new();
+        let mut members: [Option<(NodeId, Box<Opened>)>; 2] = [None, None];
         for index in order {
             let Some(node) = plan.nodes[index] else {
                 continue;
@@ -147,38 +189,62 @@ impl Test {
             })??;
             sessions.push(stream);
 
-            let limit = opened.max_duration;
-            if test.request.duration_seconds > Some(limit.as_secs_f64()) {
-                return Err(Error::BadRequest(format!(
-                    "{} limits transfers to {limit:?}; shorten the test or raise path.max_duration",
-                    opened.endpoint.name
-                )));
-            }
-            test.has_follow_ups &= opened.has_follow_ups;
-            test.max_duration = test.max_duration.min(limit);
-            test.cap = test.cap.into_iter().chain(opened.max_rate).reduce(f64::min);
-            test.ends[index] = End {
-                session: Some((node, opened.session)),
-                target: opened.target,
-                endpoint: Endpoint {
-                    unanswered_address: plan.unanswered[index],
-                    ..opened.endpoint
-                },
-                leg: Leg::default(),
-            };
+            check_duration(&request, &opened.endpoint.name, opened.max_duration)?;
+            members[index] = Some((node, Box::new(opened)));
         }
+
+        let server = Target {
+            udp: plan.addresses[B],
+            tcp: plan.addresses[B],
+            token: None,
+        };
+        let ends = [A, B].map(|index| {
+            let Some((node, opened)) = &members[index] else {
+                let endpoint = Endpoint {
+                    name: request.b.clone(),
+                    external: true,
+                    address: Some(server.tcp),
+                    ..Endpoint::default()
+                };
+                return End::new(endpoint, None);
+            };
+            let other = members[1 - index].as_ref();
+            let member = Member {
+                cx: cx.clone(),
+                node: *node,
+                session: opened.session.clone(),
+                other: other.map_or(server, |(_, opened)| opened.target),
+            };
+            let endpoint = Endpoint {
+                unanswered_address: plan.unanswered[index],
+                ..opened.endpoint.clone()
+            };
+            End::new(endpoint, Some(Box::new(member)))
+        });
+
+        let mut limits = Vec::new();
+        let mut has_follow_ups = true;
+        for (_, opened) in members.iter().flatten() {
+            has_follow_ups &= opened.has_follow_ups;
+            limits.push(Limits {
+                max_rate: opened.max_rate,
+                max_duration: opened.max_duration,
+            });
+        }
+        let mut test = Test::new(request, ends, &limits);
+        test.has_follow_ups &= has_follow_ups;
         Ok((test, sessions))
     }
 
-    async fn measure(
+    /// Runs those of the `subtests` that are needed, and calls `report_progress` before each.
+    pub(crate) async fn measure(
         &mut self,
-        plan: &Plan,
-        events: &mpsc::Sender<Result<PathEvent, Error>>,
+        subtests: &[(SubTest, Duration)],
+        report_progress: impl Fn(PathEvent),
         may_follow_up: impl Fn(Duration) -> bool,
     ) -> Result<(), Error> {
-        self.on_both::<serde_json::Value>(Action::Usage, Duration::ZERO)
-            .await?;
-        for (done, &(subtest, duration)) in plan.subtests.iter().enumerate() {
+        self.on_both::<Value>(Action::Usage, Duration::ZERO).await?;
+        for (done, &(subtest, duration)) in subtests.iter().enumerate() {
             let duration = duration.min(self.max_duration);
             if !self.is_needed(subtest)
                 || (subtest.is_optional() && !self.has_time_for(duration))
@@ -188,13 +254,11 @@ impl Test {
             }
             let (key, step) =
                 subtest.names(&self.ends[A].endpoint.name, &self.ends[B].endpoint.name);
-            events
-                .try_send(Ok(PathEvent::Progress {
-                    done,
-                    total: plan.subtests.len(),
-                    step,
-                }))
-                .ok();
+            report_progress(PathEvent::Progress {
+                done,
+                total: subtests.len(),
+                step,
+            });
 
             let before = (
                 [A, B].map(|end| self.ends[end].leg.clone()),
@@ -385,7 +449,7 @@ impl Test {
         Ok(futures_util::future::try_join(a, b).await?.into())
     }
 
-    /// Runs an action on one end. Returns `None` if it is not a member or the port is blocked.
+    /// Runs an action on one end. Returns `None` if it is a server or the port is blocked.
     async fn step<T: DeserializeOwned>(
         &self,
         index: usize,
@@ -402,31 +466,25 @@ impl Test {
             Action::Udp => tcp_open && udp_open,
             _ => true,
         };
-        let Some((node, session)) = end.session.clone().filter(|_| possible) else {
+        let Some(driver) = end.driver.as_ref().filter(|_| possible) else {
             return Ok(None);
         };
 
         let name = &end.endpoint.name;
-        let step = Step {
-            session,
-            action,
-            target: self.ends[1 - index].target,
-            duration,
-            rate,
-        };
         let margin = if matches!(action, Action::Usage) {
             STEP_MARGIN / 2
         } else {
             STEP_MARGIN
         };
-        let response = tokio::time::timeout(duration + margin, self.cx.peer_call(node, &step))
+        let response = tokio::time::timeout(duration + margin, driver.step(action, duration, rate))
             .await
             .map_err(|_| Error::Unavailable(format!("{name} stopped responding")))??;
         serde_json::from_value(response)
             .map_err(|error| Error::Unavailable(format!("{name} sent an invalid result: {error}")))
     }
 
-    fn measurements(&self, error: Option<Error>) -> Measurements {
+    /// Returns the results so far. `error` is what ended the test early.
+    pub(crate) fn measurements(&self, error: Option<Error>) -> Measurements {
         let [a, b] = &self.ends;
         Measurements {
             a: a.endpoint.clone(),

@@ -1,7 +1,8 @@
 //! Network path tests, the latency mesh and host checks.
 //!
 //! The daemon that receives a request coordinates the test. It opens a session on each end, asks
-//! them to run one sub-test after another, and diagnoses and stores the results.
+//! them to run one sub-test after another, and diagnoses and stores the results. A node also
+//! coordinates the test with a [`visitor`], a host outside the cluster that has a ticket.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -23,8 +24,11 @@ mod protocol;
 mod public;
 mod session;
 mod store;
+mod tester;
 #[cfg(test)]
 mod tests;
+mod visit_protocol;
+pub mod visitor;
 
 use peermon_runtime::{Context, Feature};
 

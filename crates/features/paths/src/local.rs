@@ -3,6 +3,7 @@
 use crate::budget::HourlyBudget;
 use crate::config::{self, Config};
 use crate::measure::{Reflector, host, on_thread, random, unspecified};
+use crate::tester::Limits;
 use parking_lot::Mutex;
 use peermon_api::{Caller, Error, Role};
 use peermon_diagnosis::Endpoint;
@@ -56,6 +57,14 @@ impl Local {
 
     pub(crate) fn config(&self) -> Config {
         self.cx.config(config::KEY)
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        let config = self.config();
+        Limits {
+            max_rate: config.max_rate,
+            max_duration: config.max_duration,
+        }
     }
 
     /// Returns the node's preferred address.
@@ -179,11 +188,7 @@ impl Local {
 
     /// Describes this node as one end of a path to `other`.
     pub(crate) async fn endpoint(&self, other: IpAddr) -> Result<Endpoint, Error> {
-        let read = on_thread(move |_| {
-            Ok(host::facts(
-                &host::interface_towards(other).unwrap_or_default(),
-            ))
-        });
+        let read = on_thread(move |_| Ok(host::facts_towards(other)));
         let mut facts = read
             .await
             .map_err(|error| self.failure("read its settings", &error))?;

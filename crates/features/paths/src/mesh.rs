@@ -269,7 +269,7 @@ impl Mesh {
         stream::iter(peers)
             .for_each_concurrent(CONCURRENCY, |(name, (address, interval))| async move {
                 let time = now();
-                let result = on_thread(move |cancel| probe(address, pattern, cancel)).await;
+                let result = on_thread(move |cancel| probe(address.into(), pattern, cancel)).await;
                 // Without a route, everything is lost.
                 let probes = result.unwrap_or(Probes {
                     sent: 1,

@@ -296,7 +296,7 @@ async fn try_ports(address: SocketAddr, request: &ConnectBack) -> Blocked {
         };
         let target = SocketAddr::new(address.ip(), port);
         let pattern = Pattern::light(Duration::from_millis(300), Duration::from_millis(50));
-        let probes = on_thread(move |cancel| probe(target, pattern, cancel)).await;
+        let probes = on_thread(move |cancel| probe(target.into(), pattern, cancel)).await;
         !probes.is_ok_and(|probes| probes.received > 0)
     };
     let (gossip_tcp, test_tcp, test_udp) =

@@ -3,10 +3,16 @@
 //! Any member can coordinate a test, so the node that sends makes these checks itself.
 
 use crate::local::{Local, TEST_PORT};
+use crate::measure::tcp::Load;
 use crate::protocol::{Action, Open, ReadTarget, Target};
+use crate::tester::KnownPath;
 use peermon_api::Error;
 use peermon_model::{NodeId, Snapshot};
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+/// The least that a transfer counts as, because even an empty one sends a burst.
+const LOAD_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// Checks the two addresses of a new session.
 pub(crate) fn session(local: &Local, coordinator: NodeId, open: &Open) -> Result<(), Error> {
@@ -76,6 +82,27 @@ pub(crate) fn action(local: &Local, open: &Open, action: Action) -> Result<(), E
         Action::Iperf3 { .. } | Action::Handshake if open.member.is_some() => {
             Err(refuse(local, "does not use iperf3 with a member"))
         }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that the other end is ready for `action`, and accounts for the load that it sends.
+pub(crate) fn load(
+    local: &Local,
+    path: &KnownPath,
+    action: Action,
+    load: Load,
+) -> Result<(), Error> {
+    if let Some(objection) = path.objection(action) {
+        return Err(refuse(local, objection));
+    }
+    match action {
+        Action::Tcp { .. }
+        | Action::Udp
+        | Action::Iperf3 { .. }
+        | Action::SmallSegments
+        | Action::Overload { .. }
+        | Action::Paced { .. } => local.charge_load(load.duration.max(LOAD_TIME_MIN)),
         _ => Ok(()),
     }
 }

@@ -97,12 +97,10 @@ impl Plan {
         caller: &Caller,
         request: &RunPathTest,
     ) -> Result<Plan, Error> {
-        validate(request).map_err(|problem| Error::BadRequest(problem.into()))?;
+        validate(request)?;
         let table = cx.host.table();
         let a = Member::find(&table, &request.a)?;
-        let seconds = request
-            .duration_seconds
-            .unwrap_or(if request.quick { 1.7 } else { 3.5 });
+        let seconds = transfer_seconds(request);
 
         let Some((scheme, host)) = request.b.split_once("://") else {
             let b = Member::find(&table, &request.b)?;
@@ -121,7 +119,7 @@ impl Plan {
                 nodes: [Some(a.record.id), Some(b.record.id)],
                 addresses: ends.map(|end| (end.address, 0).into()),
                 unanswered: ends.map(|end| end.unanswered),
-                subtests: with_durations(&between_members(request, seconds)),
+                subtests: full_test(request),
             });
         };
 
@@ -158,7 +156,14 @@ fn with_durations(subtests: &[(SubTest, f64)]) -> Vec<(SubTest, Duration)> {
         .collect()
 }
 
-fn between_members(request: &RunPathTest, seconds: f64) -> Vec<(SubTest, f64)> {
+fn transfer_seconds(request: &RunPathTest) -> f64 {
+    let usual = if request.quick { 1.7 } else { 3.5 };
+    request.duration_seconds.unwrap_or(usual)
+}
+
+/// Returns the sub-tests for two ends that both run peermon. The request must be valid.
+pub(crate) fn full_test(request: &RunPathTest) -> Vec<(SubTest, Duration)> {
+    let seconds = transfer_seconds(request);
     let full = !request.quick;
     let length = |in_full: f64, in_quick: f64| if full { in_full } else { in_quick };
     let mut subtests = vec![(SubTest::Routes, 0.0), (SubTest::Idle, length(2.5, 1.2))];
@@ -189,10 +194,29 @@ fn between_members(request: &RunPathTest, seconds: f64) -> Vec<(SubTest, f64)> {
     }
     subtests.extend(full.then_some((SubTest::Bidirectional, 2.0)));
     subtests.extend(request.disk.then_some((SubTest::Disk, 3.0)));
-    subtests
+    with_durations(&subtests)
 }
 
-fn validate(request: &RunPathTest) -> Result<(), &'static str> {
+/// Checks the options of a request, but not its hosts.
+pub(crate) fn validate(request: &RunPathTest) -> Result<(), Error> {
+    check_options(request).map_err(|problem| Error::BadRequest(problem.into()))
+}
+
+/// Checks that the host `name` allows transfers as long as the request asks for.
+pub(crate) fn check_duration(
+    request: &RunPathTest,
+    name: &str,
+    limit: Duration,
+) -> Result<(), Error> {
+    if request.duration_seconds > Some(limit.as_secs_f64()) {
+        return Err(Error::BadRequest(format!(
+            "{name} limits transfers to {limit:?}; shorten the test or raise path.max_duration"
+        )));
+    }
+    Ok(())
+}
+
+fn check_options(request: &RunPathTest) -> Result<(), &'static str> {
     let rates = [
         request.cap_bits_per_second,
         request.udp_bits_per_second,

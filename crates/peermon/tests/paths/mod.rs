@@ -6,4 +6,5 @@ mod faults;
 mod fixture;
 mod networks;
 mod outside;
+mod visitors;
 mod workflow;

@@ -2,7 +2,7 @@
 
 use super::fixture::{A, B, BINARY, Lab, assert_fails, link};
 use anyhow::{Context, Result, ensure};
-use peermon_diagnosis::{Report, export};
+use peermon_diagnosis::{Direction, Report, Verdict, export};
 use peermon_testbed::{TestDir, require_program, skip, stdout};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -45,29 +45,18 @@ fn iperf3_server_is_measured_both_ways() -> Result<()> {
 #[ignore = "system: needs network namespaces"]
 fn standalone_client_needs_a_ticket() -> Result<()> {
     link(20, 0).config("path.max_duration = '1s'").run(|lab| {
-        let home = TestDir::new()?;
-        let program = home.path().join("peermon-path");
-        stdout(
-            Command::new("rustc")
-                .args(["--edition", "2024", "-o"])
-                .arg(&program)
-                .arg(source("clients/path/src/main.rs")),
-        )?;
-        let run = |arguments: &[&str]| -> Result<Report> {
-            let mut command = lab.path.hosts[B].command(&program);
-            Ok(serde_json::from_str(&stdout(
-                command
-                    .env("HOME", home.path())
-                    .arg("--json")
-                    .args(arguments),
-            )?)?)
-        };
+        let client = SmallClient::build()?;
+        let run = |arguments: &[&str]| client.run(lab, arguments);
 
         let first = ticket(lab)?;
         let second = ticket(lab)?;
         assert_fails(run(&["http://10.77.0.1:19814"]), "ticket is invalid");
         let named = run(&[&first])?;
         check_transfers(&named)?;
+        ensure!(
+            named.verdict != Verdict::Ok && named.summary.contains("peermon path URL"),
+            export::text(&named)
+        );
         assert_fails(run(&[&first]), "ticket is invalid");
 
         let named = named.measurements.b;
@@ -77,6 +66,30 @@ fn standalone_client_needs_a_ticket() -> Result<()> {
         assert!(named.facts.sysctl("net.ipv4.tcp_rmem").is_some());
         Ok(())
     })
+}
+
+#[test]
+#[ignore = "system: needs network namespaces"]
+fn standalone_client_reports_stalls_and_loss() -> Result<()> {
+    let client = SmallClient::build()?;
+    for (dropped, rule) in [
+        ("meta length > 1400", "stalled_transfer"),
+        ("meta length > 1400 numgen inc mod 33 == 0", "loss"),
+    ] {
+        link(20, 0).config("path.max_duration = '2s'").run(|lab| {
+            lab.drop_from(A, dropped)?;
+            lab.drop_from(B, dropped)?;
+            let report = client.run(lab, &[&ticket(lab)?])?;
+            for direction in [Direction::Forward, Direction::Reverse] {
+                let mut findings = report.findings.iter();
+                let is_found =
+                    findings.any(|it| it.rule == rule && it.direction == Some(direction));
+                ensure!(is_found, export::text(&report));
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -141,6 +154,29 @@ fn network_view_runs_a_test() -> Result<()> {
             .arg(BINARY),
     )
     .map(drop)
+}
+
+/// `peermon-path`, in a directory that is also its user's home.
+struct SmallClient(TestDir);
+
+impl SmallClient {
+    fn build() -> Result<SmallClient> {
+        let home = TestDir::new()?;
+        stdout(
+            Command::new("rustc")
+                .args(["--edition", "2024", "-o"])
+                .arg(home.path().join("peermon-path"))
+                .arg(source("clients/path/src/main.rs")),
+        )?;
+        Ok(SmallClient(home))
+    }
+
+    fn run(&self, lab: &Lab, arguments: &[&str]) -> Result<Report> {
+        let home = self.0.path();
+        let mut command = lab.path.hosts[B].command(home.join("peermon-path"));
+        command.env("HOME", home).arg("--json").args(arguments);
+        Ok(serde_json::from_str(&stdout(&mut command)?)?)
+    }
 }
 
 fn browser_available() -> bool {

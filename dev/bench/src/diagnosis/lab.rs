@@ -2,7 +2,7 @@
 
 use super::scenario::{Fault, Scenario};
 use anyhow::{Result, anyhow};
-use peermon_diagnosis::{Measurements, Report};
+use peermon_diagnosis::{Endpoint, Measurements, Report};
 use peermon_testbed::{Family, Host, RoutedPath};
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -43,7 +43,17 @@ pub(super) fn run(
     } else {
         Family::Both
     };
-    let daemons = lab.path.start_daemons(peermon, family, "")?;
+    let mut daemons = Vec::from(lab.path.start_daemons(peermon, family, "")?);
+    let mut command;
+    if scenario.is_visitor {
+        daemons.truncate(1);
+        command = lab.path.hosts[1].command(peermon);
+        command.args(["path", daemons[0].run("path ticket")?.trim()]);
+    } else {
+        command = std::process::Command::new(peermon);
+        command.arg("--api").arg(daemons[0].socket());
+        command.args(["path", "a", "b"]);
+    }
     for (fault, side) in &scenario.faults {
         lab.inject(*fault, *side)?;
     }
@@ -52,15 +62,17 @@ pub(super) fn run(
     }
 
     let start = Instant::now();
-    let output = std::process::Command::new(peermon)
-        .arg("--api")
-        .arg(daemons[0].socket())
-        .args(["path", "a", "b", "--json"])
+    let output = command
+        .arg("--json")
         .args(quick.then_some("--quick"))
         .output()?;
     let measurements = match serde_json::from_slice::<Report>(&output.stdout) {
         Ok(report) => report.measurements,
         Err(_) => Measurements {
+            b: Endpoint {
+                visitor: scenario.is_visitor,
+                ..Endpoint::default()
+            },
             interrupted: Some(String::from_utf8_lossy(&output.stderr).into()),
             ..Measurements::default()
         },

@@ -19,6 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const JOBS: usize = 2;
 
 /// Runs path tests with zero, one or two random faults, and prints a confusion matrix.
+///
+/// Every third path is tested by a visitor with a ticket, and the others between members.
 #[derive(Parser)]
 pub(crate) struct Options {
     /// Binary to measure
@@ -66,7 +68,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// Tests `count` scenarios with consecutive seeds, and returns how many meet each criterion.
-pub(crate) fn sample(peermon: &Path, seed: u32, count: usize) -> Result<[score::Share; 4]> {
+pub(crate) fn sample(peermon: &Path, seed: u32, count: usize) -> Result<Vec<score::Share>> {
     let options = Options {
         peermon: peermon.into(),
         seed,

@@ -7,6 +7,9 @@ use peermon_sim::Rng;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+/// One in this many consecutive seeds is tested as a visitor.
+const VISITOR_ONE_IN: u64 = 3;
+
 /// The kinds of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(super) enum Kind {
@@ -59,6 +62,8 @@ pub(super) struct Scenario {
     pub(super) rtt_ms: u32,
     pub(super) queue_ms: u32,
     pub(super) is_ipv6: bool,
+    /// Whether B runs the test with a ticket, instead of as a member.
+    pub(super) is_visitor: bool,
     pub(super) congestion_control: &'static str,
     /// Each fault, and the side that sends the affected traffic.
     pub(super) faults: Vec<(Fault, usize)>,
@@ -83,6 +88,7 @@ impl Scenario {
             rtt_ms: pick(rng, &[2, 6, 10, 20, 30, 40, 60, 80]),
             queue_ms: spread(rng, 20.0, 60.0),
             is_ipv6: rng.random_bool(0.2),
+            is_visitor: seed.is_multiple_of(VISITOR_ONE_IN),
             congestion_control: pick(rng, &["cubic", "cubic", "bbr", "reno"]),
             faults: Vec::new(),
         };
@@ -97,7 +103,11 @@ impl Scenario {
                 side = 1 - side;
             }
             let fault = scenario.draw_fault(rng, *kind, &kinds);
-            scenario.faults.push((fault, side));
+            // NAT shows in the connections that a host opens, and a visitor opens all of them.
+            let is_before_visitor = scenario.is_visitor && *kind == Kind::Nat;
+            scenario
+                .faults
+                .push((fault, if is_before_visitor { 1 } else { side }));
         }
         Ok(scenario)
     }
@@ -196,6 +206,9 @@ impl fmt::Display for Scenario {
             "seed {}: {} Mbit/s, {} ms, {} ms queue, {}, {family}",
             self.seed, self.megabits, self.rtt_ms, self.queue_ms, self.congestion_control
         )?;
+        if self.is_visitor {
+            write!(f, ", visitor")?;
+        }
         for (fault, side) in &self.faults {
             write!(f, "; {fault:?} {}", ["forward", "reverse"][*side])?;
         }

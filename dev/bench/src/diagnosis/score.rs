@@ -153,18 +153,34 @@ impl Share {
 }
 
 /// Returns the share of each criterion.
-pub(super) fn shares(recordings: &[Recording]) -> [Share; 4] {
+pub(super) fn shares(recordings: &[Recording]) -> Vec<Share> {
     let outcomes: Vec<_> = recordings.iter().map(Outcome::new).collect();
     let with_faults = |count| -> Vec<_> {
         let has_count = |outcome: &&Outcome<'_>| outcome.recording.causes.len() == count;
         outcomes.iter().filter(has_count).collect()
     };
     let all: Vec<_> = outcomes.iter().collect();
-    [
+    let (visitors, members): (Vec<_>, Vec<_>) = all
+        .iter()
+        .partition(|it| it.recording.measurements.b.visitor);
+    vec![
         Share::count(
             "The first finding is right",
             &all,
             0.95,
+            Outcome::is_top_right,
+        ),
+        // These parts of the sample are too small for a target of their own.
+        Share::count(
+            "The same, between members",
+            &members,
+            0.0,
+            Outcome::is_top_right,
+        ),
+        Share::count(
+            "The same, as a visitor",
+            &visitors,
+            0.0,
             Outcome::is_top_right,
         ),
         Share::count(
@@ -196,14 +212,12 @@ pub(super) fn summarise(recordings: &[Recording]) -> Result<()> {
 
     let shares = shares(recordings);
     for share in &shares {
-        println!(
-            "{:30} {:4} of {:<4} target {:.0}%: {}",
-            share.name,
-            share.passed,
-            share.total,
-            100.0 * share.target,
-            if share.is_met() { "met" } else { "missed" }
-        );
+        print!("{:30} {:4} of {:<4}", share.name, share.passed, share.total);
+        if share.target > 0.0 {
+            let result = if share.is_met() { "met" } else { "missed" };
+            print!(" target {:.0}%: {result}", 100.0 * share.target);
+        }
+        println!();
     }
 
     let extra = outcomes

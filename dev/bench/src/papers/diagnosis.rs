@@ -14,14 +14,16 @@ pub(super) const PART: Part = Part {
 };
 
 /// The diagnosis rules were developed with lower seeds.
-const FIRST_SEED: u32 = 1000;
-const SCENARIOS: usize = 12;
+const FIRST_SEED: u32 = 2000;
+const SCENARIOS: usize = 100;
 
 fn run(options: &Options) -> Result<Table> {
     let scenarios = options.repetitions(SCENARIOS);
     let shares = crate::diagnosis::sample(&options.peermon, FIRST_SEED, scenarios)?;
 
-    let note = format!("Scenarios: {scenarios}, from seed {FIRST_SEED}.");
+    let note = format!(
+        "Scenarios: {scenarios}, from seed {FIRST_SEED}. Every third is tested as a visitor."
+    );
     let mut table = Table::new(&note, &["Measure", "Scenarios", "95% interval"]);
     for share in shares.iter().filter(|share| share.total > 0) {
         let [low, high] = success_interval(share.passed, share.total).map(|end| end * 100.0);

@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
-import { mayAct } from "../../api/session";
+import { mayAct, mayAdminister } from "../../api/session";
 import { table } from "../../cluster/store";
 import { Prose, SignInHint, Status } from "../../components";
 import { DataTable, numeric, wideOnly, wrapped } from "../../components/data-table";
@@ -12,6 +12,7 @@ import * as u from "../../units";
 import { TestForm } from "./form";
 import { Mesh } from "./mesh";
 import { ReportPanel } from "./report";
+import { TicketPanel } from "./ticket";
 import { type Pair, VERDICTS } from "./types";
 import "./network.css";
 
@@ -32,6 +33,7 @@ export function Network() {
       {id && <ReportPanel id={id} />}
       <Mesh onSelect={select} />
       <RecentTests key={id} />
+      {mayAdminister.value && <TicketPanel />}
     </div>
   );
 }

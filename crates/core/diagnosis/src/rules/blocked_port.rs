@@ -1,7 +1,10 @@
 //! The test port cannot be reached.
 
 use crate::flow::Flow;
-use crate::{Finding, Severity};
+use crate::{Direction, Domain, Finding, Severity};
+
+const NO_PROBES: &str =
+    "No UDP probe was answered, so the route, its capacity and its idle delay are unknown.";
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     let udp_blocked = flow.is_udp_blocked();
@@ -12,13 +15,17 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
         (None, false) => return None,
     };
 
+    if flow.all.b.visitor {
+        return of_visitor(flow, protocol);
+    }
+
     let host = &flow.receiver.name;
     let address = flow.receiver.address?.ip();
     let are_both_blocked = flow.leg.connect_error.is_some() && udp_blocked;
     if are_both_blocked && flow.receiver.unanswered_address == Some(address) {
         let summary = format!("{} cannot reach {host} at {address}.", flow.sender.name);
         let finding = flow
-            .finding(crate::Domain::Network, summary)
+            .finding(Domain::Network, summary)
             .evidence(format!(
                 "No port answers there, although {host} answers at another address."
             ))
@@ -40,9 +47,7 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
         finding = finding.evidence(format!("The TCP connection failed: {error}."));
     }
     if udp_blocked {
-        finding = finding.evidence(
-            "No UDP probe was answered, so the route, its capacity and its idle delay are unknown.",
-        );
+        finding = finding.evidence(NO_PROBES);
     }
     let mut advice = format!("Allow {protocol} port {port} in the firewalls on and before {host}.");
     if let Some((_, seen)) = flow.back().translation() {
@@ -53,4 +58,33 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
         advice += " Check that the server is running.";
     }
     Some(finding.severity(Severity::Critical).advice(advice))
+}
+
+/// A visitor sends to the node's port for both directions, so one finding covers them.
+fn of_visitor(flow: &Flow<'_>, protocol: &str) -> Option<Finding> {
+    let has_failed = |flow: &Flow<'_>| flow.leg.connect_error.is_some();
+    let back = flow.back();
+    let is_same_back =
+        back.is_udp_blocked() == flow.is_udp_blocked() && has_failed(&back) == has_failed(flow);
+    if flow.direction == Direction::Forward && is_same_back {
+        return None;
+    }
+
+    let node = &flow.all.a.name;
+    let visitor = &flow.all.b.name;
+    let port = flow.all.a.address?.port();
+    let summary = format!("{protocol} port {port} is blocked between {visitor} and {node}.");
+    let mut finding = flow.finding(Domain::Network, summary).undirected().advice(format!(
+        "Allow {protocol} to port {port} of {node}, and its replies, in the firewalls of both sites. \
+         {visitor} needs no open port."
+    ));
+    if let Some(error) = &flow.leg.connect_error {
+        finding = finding
+            .severity(Severity::Critical)
+            .evidence(format!("A TCP connection failed: {error}."));
+    }
+    if flow.is_udp_blocked() {
+        finding = finding.evidence(NO_PROBES);
+    }
+    Some(finding)
 }

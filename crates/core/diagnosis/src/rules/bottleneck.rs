@@ -29,7 +29,7 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     let back = back.filter(|back| *back > 3.0 * rate);
     let unexpected = match flow.all.expected_bits_per_second {
         Some(expected) => rate < 0.8 * expected,
-        None => back.is_some() && !flow.sender.external && !flow.receiver.external,
+        None => back.is_some() && flow.sender.measures() && flow.receiver.measures(),
     };
 
     let evidence = format!(

@@ -13,6 +13,10 @@ const SHARE_MIN: f64 = 0.0003;
 const RENO_RTT_MAX: f64 = 0.03;
 /// Fewer retransmissions can be spurious ones, after the pauses of a busy host.
 const RETRANSMITS_MIN: u64 = 8;
+/// One lost segment makes the rest of its window arrive after a gap. This many are several losses.
+const AFTER_GAP_MIN: u64 = 30;
+/// A smaller share of such segments does not slow a transfer.
+const AFTER_GAP_SHARE_MIN: f64 = 0.01;
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     // A queue that other traffic keeps full drops probes too.
@@ -22,6 +26,7 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
     }
     from_probes(flow)
         .or_else(|| from_paced_transfer(flow))
+        .or_else(|| from_paced_upload(flow))
         .or_else(|| from_reno(flow))
         .or_else(|| from_mathis_bound(flow))
 }
@@ -119,6 +124,28 @@ fn from_paced_transfer(flow: &Flow<'_>) -> Option<Finding> {
     );
     Some(flow.finding(Domain::Network, summary).severity(Severity::warning_if(info.retransmitted() >= SHARE_MIN)).evidence(evidence)
 .advice("Check the error and drop counters of the ports along the route, and their utilisation."))
+}
+
+/// A browser's upload shows only in the receiver's counters, which count gaps and not what caused them.
+fn from_paced_upload(flow: &Flow<'_>) -> Option<Finding> {
+    let arrivals = flow.leg.paced.as_ref()?.arrivals.as_ref()?;
+    let share = arrivals.after_gap as f64 / arrivals.segments.max(1) as f64;
+    if arrivals.after_gap < AFTER_GAP_MIN
+        || share < AFTER_GAP_SHARE_MIN
+        || super::competing_traffic::check(flow).is_some()
+    {
+        return None;
+    }
+
+    Some(
+        flow.finding(Domain::Network, format!("{flow} loses or reorders packets."))
+            .evidence(format!(
+                "{} of {} segments arrived while an earlier one was missing, although the transfer \
+                 was held back so that it filled no queue.",
+                arrivals.after_gap, arrivals.segments
+            ))
+            .advice("Check the error and drop counters of the ports along the route, and look for a policer."),
+    )
 }
 
 /// A policer or filter can drop TCP and let the probes pass.

@@ -7,6 +7,8 @@ mod unexplained;
 
 /// The name of the finding that the other findings do not account for the throughput.
 pub(crate) const UNEXPLAINED: &str = "unexplained";
+/// The name of the finding that the test could not examine much of the path.
+pub(crate) const LIMITED_TEST: &str = "limited_test";
 
 type Rule = fn(&Flow<'_>) -> Option<Finding>;
 
@@ -36,6 +38,7 @@ rules! {
     other_network: Observed,
     mtu_mismatch: Observed,
     mtu_black_hole: Observed,
+    stalled_transfer: Observed,
     duplex_mismatch: Observed,
     bad_cable: Observed,
     slow_pcie: Observed,
@@ -56,6 +59,7 @@ rules! {
     slow_disk: Observed,
     slow_dns: Observed,
     udp_only: Observed,
+    limited_test: Observed,
 }
 
 /// Returns the findings, most important first.
@@ -92,7 +96,11 @@ pub(crate) fn diagnose(measurements: &Measurements) -> Vec<Finding> {
             ..finding
         }));
     }
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    findings.sort_by_key(|finding| {
+        // A blocked port that is not critical has only kept the test from seeing more.
+        let is_minor = finding.rule == "blocked_port" && finding.severity < Severity::Critical;
+        (std::cmp::Reverse(finding.severity), is_minor)
+    });
     findings
 }
 

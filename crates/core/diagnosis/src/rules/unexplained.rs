@@ -18,6 +18,7 @@ const MODELLED: &[&str] = &[
     "below_expected",
     "blocked_port",
     "host_shaper",
+    "limited_test",
     "loss",
     "nat",
     "receive_buffer",

@@ -23,7 +23,7 @@ pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
             )
             .command(name, format!("sysctl -w {SETTING}=1")),
         // The other direction reports this.
-        (Some(0.0), _) if !flow.receiver.external => return None,
+        (Some(0.0), _) if flow.receiver.measures() => return None,
         (Some(0.0), _) => flow
             .finding(
                 flow.sender_domain,

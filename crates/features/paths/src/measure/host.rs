@@ -1,5 +1,6 @@
 //! Records the local host. Values that cannot be read are left out.
 
+use super::interface::Interface;
 use super::{qdisc, sys};
 use peermon_diagnosis::{HostFacts, PcieLink, Usage};
 use peermon_host::file::{read_bounded, read_trimmed};
@@ -29,24 +30,6 @@ const SYSCTLS: &[&str] = &[
     "net.ipv4.tcp_wmem",
 ];
 
-const INTERFACE_COUNTERS: &[&str] = &[
-    "collisions",
-    "rx_bytes",
-    "rx_crc_errors",
-    "rx_dropped",
-    "rx_errors",
-    "rx_fifo_errors",
-    "rx_frame_errors",
-    "rx_missed_errors",
-    "rx_packets",
-    "tx_bytes",
-    "tx_dropped",
-    "tx_errors",
-    "tx_fifo_errors",
-    "tx_packets",
-    "tx_window_errors",
-];
-
 /// Returns the address from which this host sends to `peer`, unless it has no route there.
 pub(crate) fn source_towards(peer: IpAddr) -> Option<IpAddr> {
     // Connecting a UDP socket selects a route and sends nothing.
@@ -64,30 +47,32 @@ pub(crate) fn interface_towards(peer: IpAddr) -> Option<String> {
     interface.name.split(':').next().map(String::from)
 }
 
-/// Reads the facts of this host and `interface`, except for the driver and firmware.
+/// Reads the facts of this host and of the interface that leads to `peer`.
+pub(crate) fn facts_towards(peer: IpAddr) -> HostFacts {
+    facts(&interface_towards(peer).unwrap_or_default())
+}
+
+/// Reads the facts of this host and `interface`, except for the firmware.
 pub(crate) fn facts(interface: &str) -> HostFacts {
-    let directory = interface_directory(interface);
     let release = read_trimmed(Path::new("/proc/sys/kernel/osrelease"));
     let governor = Path::new("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor");
-    let speed = sysfs::speed_megabits(&directory);
-    let duplex = read_trimmed(&directory.join("duplex"));
-    let queues = sysfs::entries(&directory.join("queues")).len();
+    let link = Interface::read(interface);
+
+    // In a container or sandbox, sysfs can show another namespace's interface of the same name.
+    let directory = PathBuf::from(format!("/sys/class/net/{interface}"));
+    let address = read_trimmed(&directory.join("address")).unwrap_or_default();
+    let card = (address == link.address).then(|| card_facts(&directory));
 
     HostFacts {
         system: format!("Linux {}", release.unwrap_or_default()),
         cpus: std::thread::available_parallelism().ok().map(usize::from),
         governor: read_trimmed(governor),
         interface: interface.into(),
-        driver: None,
-        firmware: None,
-        mtu: first_word(&directory.join("mtu")),
-        link_bits_per_second: speed.map(|megabits| megabits * 1e6),
-        half_duplex: speed.is_some() && duplex.as_deref() == Some("half"),
-        queues: (queues > 0).then_some(queues),
-        pcie: pcie_link(&directory.join("device")),
+        mtu: link.mtu,
         qdiscs: qdisc::list(interface),
         sysctls: SYSCTLS.iter().copied().filter_map(sysctl).collect(),
         clock_error_seconds: adjtimex::max_error_seconds(),
+        ..card.unwrap_or_default()
     }
 }
 
@@ -114,13 +99,7 @@ impl Counters {
     /// Reads the counters of this host and `interface`.
     pub(crate) fn read(interface: &str) -> Counters {
         let time = Instant::now();
-        let statistics = interface_directory(interface).join("statistics");
-        let mut totals = BTreeMap::new();
-        for name in INTERFACE_COUNTERS {
-            if let Ok(Some(count)) = sysfs::read_u64(&statistics.join(name)) {
-                totals.insert(*name, count);
-            }
-        }
+        let mut totals = BTreeMap::from_iter(Interface::read(interface).counters);
         totals.extend(qdisc::counters(interface));
 
         let stat = read_or_empty(STAT);
@@ -165,8 +144,21 @@ impl Counters {
     }
 }
 
-fn interface_directory(interface: &str) -> PathBuf {
-    PathBuf::from(format!("/sys/class/net/{interface}"))
+/// Reads the facts in an interface's sysfs directory.
+fn card_facts(directory: &Path) -> HostFacts {
+    let speed = sysfs::speed_megabits(directory);
+    let duplex = read_trimmed(&directory.join("duplex"));
+    let queues = sysfs::entries(&directory.join("queues")).len();
+    let driver = std::fs::read_link(directory.join("device/driver")).ok();
+
+    HostFacts {
+        driver: driver.and_then(|path| Some(path.file_name()?.to_str()?.into())),
+        link_bits_per_second: speed.map(|megabits| megabits * 1e6),
+        half_duplex: speed.is_some() && duplex.as_deref() == Some("half"),
+        queues: (queues > 0).then_some(queues),
+        pcie: pcie_link(&directory.join("device")),
+        ..HostFacts::default()
+    }
 }
 
 fn pcie_link(device: &Path) -> Option<PcieLink> {

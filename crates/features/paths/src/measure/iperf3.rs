@@ -65,6 +65,7 @@ pub(crate) fn transfer(result: &Value) -> Option<Transfer> {
         bytes: received["bytes"].as_u64()?,
         bits_per_second: received["bits_per_second"].as_f64()?,
         tcp_info: tcp_info(result),
+        arrivals: None,
         rtt: Delay::from_samples(rtts.collect()),
     })
 }

@@ -5,16 +5,21 @@
 
 pub(crate) mod disk;
 pub(crate) mod host;
+mod interface;
 pub(crate) mod iperf3;
+mod netlink;
 mod prober;
 pub(crate) mod qdisc;
 mod reflector;
 pub(crate) mod route;
 mod sys;
 pub(crate) mod tcp;
+mod throttle;
 
-pub(crate) use prober::{Pattern, probe, stream};
+pub(crate) use prober::{Destination, Pattern, probe, stream};
 pub(crate) use reflector::Reflector;
+pub(crate) use sys::{bind_udp, share_udp};
+pub(crate) use throttle::Throttle;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

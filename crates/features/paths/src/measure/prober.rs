@@ -21,6 +21,24 @@ const STREAM_TICK: Duration = Duration::from_micros(400);
 /// The longest wait for the last reply of a stream, beyond the slowest one so far.
 const STREAM_PATIENCE: Duration = Duration::from_millis(100);
 
+/// A reflector, and how to send to it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Destination {
+    pub(crate) address: SocketAddr,
+    /// The local address and shared port to send from, if the reflector's firewall or NAT router
+    /// admits only those. Otherwise the kernel chooses.
+    pub(crate) source: Option<SocketAddr>,
+}
+
+impl From<SocketAddr> for Destination {
+    fn from(address: SocketAddr) -> Destination {
+        Destination {
+            address,
+            source: None,
+        }
+    }
+}
+
 /// A series of evenly spaced probes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pattern {
@@ -52,7 +70,7 @@ impl Pattern {
 ///
 /// Fails if there is no route to `target`.
 pub(crate) fn probe(
-    target: SocketAddr,
+    target: Destination,
     pattern: Pattern,
     cancel: &CancellationToken,
 ) -> io::Result<Probes> {
@@ -106,7 +124,7 @@ pub(crate) fn probe(
 ///
 /// Fails if there is no route to `target`.
 pub(crate) fn stream(
-    target: SocketAddr,
+    target: Destination,
     mut sender: Sender,
     duration: Duration,
     cancel: &CancellationToken,
@@ -155,14 +173,16 @@ pub(crate) fn stream(
 }
 
 /// Returns the size of the IP and UDP headers of a packet to `target`.
-pub(crate) fn header_bytes(target: SocketAddr) -> u32 {
-    if target.is_ipv4() { 28 } else { 48 }
+pub(crate) fn header_bytes(target: Destination) -> u32 {
+    if target.address.is_ipv4() { 28 } else { 48 }
 }
 
 /// One STAMP session. It uses one source port, so multipath routers keep it on one route.
 pub(crate) struct Prober {
     socket: UdpSocket,
     session: [u8; 2],
+    /// Whether earlier sessions used the same port, so that their late replies can arrive.
+    shares_port: bool,
     clock_error: Option<f64>,
     sent: u32,
 }
@@ -173,9 +193,18 @@ pub(crate) enum Event {
 }
 
 impl Prober {
-    pub(crate) fn connect(target: SocketAddr) -> io::Result<Prober> {
+    pub(crate) fn connect(target: Destination) -> io::Result<Prober> {
+        let socket = match target.source {
+            Some(source) => {
+                let socket = sys::share_udp(source)?;
+                socket.connect(target.address)?;
+                socket
+            }
+            None => sys::connect_udp(target.address)?,
+        };
         Ok(Prober {
-            socket: sys::connect_udp(target)?,
+            socket,
+            shares_port: target.source.is_some(),
             session: crate::measure::random()?,
             clock_error: adjtimex::max_error_seconds(),
             sent: 0,
@@ -216,7 +245,10 @@ impl Prober {
                 if let Some(error) = datagram.error {
                     return Some(Event::Error(error, datagram.arrival));
                 }
-                if let Some(reply) = Reply::parse(datagram.data(), datagram.arrival) {
+                // Other makers' reflectors need not return the session's ID.
+                if (!self.shares_port || sys::field(datagram.data(), 14) == Some(self.session))
+                    && let Some(reply) = Reply::parse(datagram.data(), datagram.arrival)
+                {
                     return Some(Event::Reply(reply));
                 }
             }

@@ -34,14 +34,27 @@ impl Reflector {
         address: SocketAddr,
         on_overflow: impl Fn() + Send + 'static,
     ) -> io::Result<Reflector> {
-        let socket = sys::bind_udp(address)?;
+        Reflector::filtered(sys::bind_udp(address)?, |_, _| true, on_overflow)
+    }
+
+    /// Starts a reflector on `socket` that answers only what `admits` accepts, given the source
+    /// and the start of a datagram.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the thread cannot be started.
+    pub(crate) fn filtered(
+        socket: UdpSocket,
+        admits: impl Fn(SocketAddr, &[u8]) -> bool + Send + 'static,
+        on_overflow: impl Fn() + Send + 'static,
+    ) -> io::Result<Reflector> {
         let port = socket.local_addr()?.port();
         let stop = CancellationToken::new();
         let receiver = socket.try_clone()?;
         let stopped = stop.clone();
         let thread = std::thread::Builder::new()
             .name("path-reflector".into())
-            .spawn(move || serve(&receiver, &stopped, &on_overflow))?;
+            .spawn(move || serve(&receiver, &stopped, &admits, &on_overflow))?;
         Ok(Reflector {
             socket,
             port,
@@ -69,7 +82,12 @@ impl Drop for Reflector {
     }
 }
 
-fn serve(socket: &UdpSocket, stop: &CancellationToken, on_overflow: &dyn Fn()) {
+fn serve(
+    socket: &UdpSocket,
+    stop: &CancellationToken,
+    admits: &dyn Fn(SocketAddr, &[u8]) -> bool,
+    on_overflow: &dyn Fn(),
+) {
     let mut sessions: HashMap<(SocketAddr, [u8; 2]), (u32, Instant)> = HashMap::new();
     let mut refreshed = Instant::now();
     let mut clock_error = adjtimex::max_error_seconds();
@@ -78,7 +96,10 @@ fn serve(socket: &UdpSocket, stop: &CancellationToken, on_overflow: &dyn Fn()) {
         let Some(request) = sys::receive(socket, SESSION_TIMEOUT) else {
             continue;
         };
-        let Some(key) = request.source.zip(sys::field(request.data(), 14)) else {
+        let source = request
+            .source
+            .filter(|source| admits(*source, request.data()));
+        let Some(key) = source.zip(sys::field(request.data(), 14)) else {
             continue;
         };
 

@@ -1,11 +1,10 @@
 //! Traceroute, path MTU and capacity, measured with STAMP probes.
 
-use super::prober::{Event, Prober, header_bytes};
+use super::prober::{Destination, Event, Prober, header_bytes};
 use super::sys::{self, PathError};
 use peermon_diagnosis::stamp::Reply;
 use peermon_diagnosis::{Hop, Route};
 use std::io;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 const HOPS_MAX: u8 = 30;
@@ -21,7 +20,7 @@ const TRAIN_PACKETS: usize = 64;
 /// # Errors
 ///
 /// Fails if there is no route to `target`.
-pub(crate) fn explore(target: SocketAddr, interface_mtu: Option<u32>) -> io::Result<Route> {
+pub(crate) fn explore(target: Destination, interface_mtu: Option<u32>) -> io::Result<Route> {
     let Some((mut explorer, first)) = Explorer::start(target)? else {
         return Ok(Route::default());
     };
@@ -49,7 +48,7 @@ pub(crate) fn explore(target: SocketAddr, interface_mtu: Option<u32>) -> io::Res
 /// # Errors
 ///
 /// Fails if there is no route to `target`, or it does not answer.
-pub(crate) fn black_hole(target: SocketAddr, interface_mtu: u32) -> io::Result<Option<u32>> {
+pub(crate) fn black_hole(target: Destination, interface_mtu: u32) -> io::Result<Option<u32>> {
     let (mut explorer, _) = Explorer::start(target)?.ok_or(io::ErrorKind::TimedOut)?;
     let limit = interface_mtu.min(65535);
     let mtu = explorer.path_mtu(limit).ok_or(io::ErrorKind::TimedOut)?;
@@ -67,7 +66,7 @@ struct Explorer {
 
 impl Explorer {
     /// Returns an explorer and the first reply, or `None` if the reflector does not answer.
-    fn start(target: SocketAddr) -> io::Result<Option<(Explorer, Reply)>> {
+    fn start(target: Destination) -> io::Result<Option<(Explorer, Reply)>> {
         let mut prober = Prober::connect(target)?;
         prober.set((libc::IP_RECVERR, libc::IPV6_RECVERR), 1)?;
         // Forbid fragmentation, and ignore the MTU that the kernel has cached.

@@ -4,6 +4,7 @@
 use libc::c_int;
 use peermon_diagnosis::stamp::{NtpTime, PACKET_SIZE};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::{Domain, Socket, Type};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
@@ -42,7 +43,19 @@ pub(crate) fn now() -> NtpTime {
 
 /// Binds a socket that reports arrival times and TTLs.
 pub(crate) fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind(address)?;
+    configure(UdpSocket::bind(address)?)
+}
+
+/// Like [`bind_udp`], but lets other sockets of this user bind the same port. One that is
+/// connected receives the datagrams of its peer.
+pub(crate) fn share_udp(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+    socket.set_reuse_port(true)?;
+    socket.bind(&address.into())?;
+    configure(socket.into())
+}
+
+fn configure(socket: UdpSocket) -> io::Result<UdpSocket> {
     socket.set_write_timeout(Some(Duration::from_millis(200)))?;
     set_option(&socket, libc::SOL_SOCKET, libc::SO_TIMESTAMPNS, 1)?;
     set_option(&socket, libc::SOL_SOCKET, libc::SO_RCVBUF, 4 << 20)?;

@@ -6,11 +6,12 @@
 //! Both send hashes of the secrets. Whoever chooses a token can therefore neither choose the bytes
 //! that a sender writes, nor make it take the greeting of another service for agreement.
 
-use super::{on_thread, sys};
-use peermon_diagnosis::{Delay, TcpInfo, Transfer};
+use super::{Throttle, on_thread, sys};
+use peermon_diagnosis::{Arrivals, Delay, TcpInfo, Transfer};
 use socket2::SockRef;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use subtle::ConstantTimeEq;
@@ -23,12 +24,14 @@ pub(crate) const STREAMS_MAX: u32 = 16;
 /// Connections that a receiver serves at once, including those that have shown no token yet.
 const CONNECTIONS_MAX: usize = 2 * STREAMS_MAX as usize;
 /// Allows for two retransmissions of a SYN.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(3500);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(3500);
 /// The time between samples of `TCP_INFO`, and between checks for cancellation.
 const TICK: Duration = Duration::from_millis(20);
 /// Seconds of queueing at which a sender slows down. This is enough to show bufferbloat.
 const QUEUEING_MAX: f64 = 0.2;
 const BLOCK_SIZE: usize = 128 << 10;
+/// The smallest receive buffer in bytes, which holds enough segments for a fast retransmission.
+const WINDOW_MIN: usize = 16 << 10;
 
 /// The sender's secret and the receiver's secret for one test.
 pub(crate) type Token = [[u8; 16]; 2];
@@ -51,6 +54,15 @@ pub(crate) struct Options {
     pub(crate) mtu: Option<u32>,
 }
 
+impl Options {
+    /// Selects the congestion control, which is possible on an open connection too.
+    pub(crate) fn apply_to_sender(self, socket: &impl AsFd) {
+        if self.fill_queue {
+            SockRef::from(socket).set_tcp_congestion(b"reno").ok();
+        }
+    }
+}
+
 /// Connects to a receiver.
 ///
 /// # Errors
@@ -61,6 +73,21 @@ pub(crate) async fn connect(
     token: Token,
     options: Options,
 ) -> io::Result<TcpStream> {
+    let mut stream = dial(target, options).await?;
+    stream.write_all(&hash(token[0])).await?;
+    expect_secret(&mut stream, token[1]).await?;
+    stream.into_std()
+}
+
+/// Opens a connection. An MTU in `options` limits the packets of both directions.
+///
+/// # Errors
+///
+/// Fails if `target` cannot be reached.
+pub(crate) async fn dial(
+    target: SocketAddr,
+    options: Options,
+) -> io::Result<tokio::net::TcpStream> {
     let socket = if target.is_ipv4() {
         tokio::net::TcpSocket::new_v4()?
     } else {
@@ -72,17 +99,12 @@ pub(crate) async fn connect(
             .set_tcp_mss(mtu.saturating_sub(headers))
             .ok();
     }
-    if options.fill_queue {
-        SockRef::from(&socket).set_tcp_congestion(b"reno").ok();
-    }
-    let timed_out = |_| io::Error::from(ErrorKind::TimedOut);
-    let mut stream = tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(target))
-        .await
-        .map_err(timed_out)??;
+    options.apply_to_sender(&socket);
 
-    stream.write_all(&hash(token[0])).await?;
-    expect_secret(&mut stream, token[1]).await?;
-    stream.into_std()
+    let timed_out = |_| io::Error::from(ErrorKind::TimedOut);
+    tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(target))
+        .await
+        .map_err(timed_out)?
 }
 
 /// Discards the data of senders that know `token`, until the future is dropped. Records the
@@ -90,7 +112,7 @@ pub(crate) async fn connect(
 pub(crate) async fn serve(
     listener: tokio::net::TcpListener,
     token: Token,
-    limit: Load,
+    duration_max: Duration,
     first_source: Arc<OnceLock<SocketAddr>>,
 ) {
     let mut connections = JoinSet::new();
@@ -108,7 +130,7 @@ pub(crate) async fn serve(
             first_source.get_or_init(|| source);
             stream.write_all(&hash(token[1])).await?;
             let stream = stream.into_std()?;
-            on_thread(move |cancel| receive(&stream, limit, u64::MAX, cancel)).await
+            on_thread(move |cancel| receive(&stream, duration_max, None, u64::MAX, cancel)).await
         });
     }
 }
@@ -167,6 +189,7 @@ pub(crate) fn send(
         bytes: latest.delivered(),
         bits_per_second: latest.delivered().saturating_sub(warm.delivered()) as f64 * 8.0 / seconds,
         rtt: Delay::from_samples(rtts),
+        arrivals: None,
         tcp_info: Some(TcpInfo {
             segments: count(Sample::DATA_SEGS_OUT),
             retransmits: count(Sample::TOTAL_RETRANS),
@@ -187,49 +210,71 @@ pub(crate) fn send(
     })
 }
 
-/// Reads and discards up to `bytes_max` bytes, and measures their rate.
+/// Reads and discards up to `bytes_max` bytes for at most `duration`, and measures their rate.
 ///
 /// # Errors
 ///
 /// Fails if the connection breaks.
 pub(crate) fn receive(
     mut stream: &TcpStream,
-    load: Load,
+    duration: Duration,
+    throttle: Option<&Throttle>,
     bytes_max: u64,
     cancel: &CancellationToken,
 ) -> io::Result<Transfer> {
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(TICK))?;
-    let mut block = vec![0; BLOCK_SIZE];
-    let start = Instant::now();
+    let block_size = throttle.map_or(BLOCK_SIZE, |throttle| throttle.bytes_in(TICK));
+    let mut block = vec![0; block_size.clamp(1, BLOCK_SIZE)];
+    let mut warm = Sample::take(stream)?;
+    let start = warm.time;
     let mut bytes = 0;
-    let mut warm = (start, 0);
+    let mut warm_bytes = 0;
 
-    while start.elapsed() < load.duration && bytes < bytes_max && !cancel.is_cancelled() {
-        if load
-            .bits_per_second
-            .is_some_and(|rate| bytes as f64 * 8.0 > rate * start.elapsed().as_secs_f64())
-        {
+    while start.elapsed() < duration && bytes < bytes_max && !cancel.is_cancelled() {
+        if throttle.is_some_and(|throttle| !throttle.is_open()) {
             std::thread::sleep(Duration::from_millis(1));
             continue;
         }
-        match ignore_timeout(stream.read(&mut block))? {
+        let count = match ignore_timeout(stream.read(&mut block))? {
             Some(0) => break,
-            count => bytes += count.unwrap_or(0) as u64,
+            count => count.unwrap_or(0),
+        };
+        bytes += count as u64;
+        if let Some(throttle) = throttle {
+            throttle.charge(count);
         }
-        if start.elapsed() < load.duration / 3 && bytes < bytes_max / 3 {
-            warm = (Instant::now(), bytes);
+        if start.elapsed() < duration / 3 && bytes < bytes_max / 3 && warm.time.elapsed() >= TICK {
+            warm = Sample::take(stream)?;
+            warm_bytes = bytes;
         }
     }
 
-    let seconds = warm.0.elapsed().as_secs_f64().max(1e-3);
+    let latest = Sample::take(stream)?;
+    let seconds = (latest.time - warm.time).as_secs_f64().max(1e-3);
+    let count = |field| Some(latest.optional(field)?.wrapping_sub(warm.get(field)).into());
+    let arrivals = count(Sample::DATA_SEGS_IN).zip(count(Sample::RCV_OOOPACK));
     Ok(Transfer {
         streams: 1,
-        seconds: start.elapsed().as_secs_f64(),
+        seconds: (latest.time - start).as_secs_f64(),
         bytes,
-        bits_per_second: (bytes - warm.1) as f64 * 8.0 / seconds,
+        bits_per_second: (bytes - warm_bytes) as f64 * 8.0 / seconds,
+        arrivals: arrivals.map(|(segments, after_gap)| Arrivals {
+            segments,
+            after_gap,
+        }),
         ..Transfer::default()
     })
+}
+
+/// Keeps the other end from having more than about `bytes` in flight.
+///
+/// # Errors
+///
+/// Fails if the socket is closed.
+pub(crate) fn limit_window(stream: &TcpStream, bytes: usize) -> io::Result<()> {
+    // The kernel doubles the value.
+    SockRef::from(stream).set_recv_buffer_size(bytes.max(WINDOW_MIN) / 2)
 }
 
 /// Adds up two transfers that ran at the same time.
@@ -330,11 +375,13 @@ impl Sample {
     const TOTAL_RETRANS: usize = 100;
     const BYTES_ACKED: usize = 120;
     const MIN_RTT: usize = 148;
+    const DATA_SEGS_IN: usize = 152;
     const DATA_SEGS_OUT: usize = 156;
     const BUSY_TIME: usize = 168;
     const RWND_LIMITED: usize = 176;
     const SNDBUF_LIMITED: usize = 184;
     const REORD_SEEN: usize = 220;
+    const RCV_OOOPACK: usize = 224;
     const SND_WND: usize = 228;
 
     const OPT_WSCALE: u8 = 4;
@@ -374,10 +421,7 @@ mod tests {
     async fn both_ends_must_know_the_token() -> io::Result<()> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
-        let limit = Load {
-            duration: Duration::from_secs(1),
-            bits_per_second: None,
-        };
+        let limit = Duration::from_secs(1);
         tokio::spawn(serve(listener, [[1; 16], [2; 16]], limit, Arc::default()));
 
         assert!(

@@ -1,21 +1,28 @@
-//! Tests with browsers and standalone clients.
+//! Tests with visitors, which are hosts outside the cluster.
 //!
-//! They use a port of their own, which exposes no cluster data and is open only while the browser
-//! test is enabled or a ticket is valid. A client posts to `/start`, `/ping`, `/download`,
-//! `/upload` and `/finish` in turn, with a new connection each time.
+//! They use a port of their own, which exposes no cluster data and is open only while `path.browser`
+//! is set or a ticket is valid. A visitor that runs peermon gets the [`full`] test. A browser or the
+//! small client cannot measure anything itself, and gets the [`basic`] one.
 
+mod admission;
+mod basic;
+mod full;
 mod request;
-mod visit;
+#[cfg(test)]
+mod tests;
 
 use crate::api::{CreatePathTicket, PathTicket};
 use crate::local::{Local, listen, random_id};
+use crate::measure::tcp::STREAMS_MAX;
+use crate::permit;
 use crate::store::Store;
+use admission::Admission;
 use parking_lot::Mutex;
 use peermon_api::{Caller, Error};
 use peermon_diagnosis::export;
 use request::Request;
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
@@ -28,7 +35,7 @@ const TTL_MAX_SECONDS: u32 = 86_400;
 /// Connections at once. Further ones are closed.
 const CONNECTIONS_MAX: usize = 64;
 /// Requests of the running test that may wait for their turn.
-const QUEUE_MAX: usize = 4;
+const QUEUE_MAX: usize = 2 * STREAMS_MAX as usize;
 /// How often an open port checks whether it is still needed.
 const RECHECK: Duration = Duration::from_secs(5);
 
@@ -57,8 +64,14 @@ struct State {
     listening: Option<(SocketAddr, AbortOnDropHandle<()>)>,
     /// The expiry of each unused ticket.
     tickets: HashMap<String, Instant>,
-    /// The secret and the request queue of the latest test.
-    test: Option<(String, mpsc::Sender<Request>)>,
+    test: Option<RunningTest>,
+}
+
+/// How requests reach the latest test.
+struct RunningTest {
+    secret: String,
+    visitor: IpAddr,
+    queue: mpsc::Sender<Request>,
 }
 
 impl Server {
@@ -123,7 +136,7 @@ impl Server {
         let config = self.local.config();
         let mut state = self.state.lock();
         state.tickets.retain(|_, expires| *expires > Instant::now());
-        state.test.take_if(|(_, queue)| queue.is_closed());
+        state.test.take_if(|test| test.queue.is_closed());
         config.enabled && (config.browser || !state.tickets.is_empty() || state.test.is_some())
     }
 
@@ -149,7 +162,7 @@ impl Server {
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let Ok((stream, _)) = listener.accept().await else {
+            let Ok((stream, peer)) = listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
@@ -159,75 +172,98 @@ impl Server {
             };
             let server = Arc::clone(&self);
             self.local.cx.spawn(async move {
-                server.serve(stream).await;
+                server.serve(stream, peer).await;
                 drop(permit);
             });
         }
     }
 
-    async fn serve(&self, stream: TcpStream) {
-        let Some(request) = Request::read(stream).await else {
+    async fn serve(&self, stream: TcpStream, peer: SocketAddr) {
+        let Ok(own) = stream.local_addr() else {
+            return;
+        };
+        let Some(request) = Request::read(stream, own, peer).await else {
             return self.local.cx.count("path.dropped.bad_request", 1);
         };
+        let (local, store) = (&self.local, &self.store);
         match request.route.as_str() {
             "GET /" => {
-                request
-                    .respond(
-                        "text/html",
-                        &include_str!("page.html").replace("/* style */", export::STYLE),
-                    )
-                    .await;
+                let page = include_str!("page.html").replace("/* style */", export::STYLE);
+                request.respond("text/html", &page).await;
             }
-            "POST /start" => match self.admit(&request.query.ticket).await {
-                Ok(admission) => {
-                    Box::pin(visit::run(&self.local, &self.store, admission, request)).await;
+            "POST /start" => match self.admit(&request, || Ok(())).await {
+                Ok((admission, ())) => Box::pin(basic::run(local, store, admission, request)).await,
+                Err(error) => request.refuse(&error).await,
+            },
+            "POST /test" => match self
+                .admit(&request, || full::options(local, &request))
+                .await
+            {
+                Ok((admission, options)) => {
+                    Box::pin(full::run(local, store, admission, options, request)).await;
                 }
                 Err(error) => request.refuse(&error).await,
             },
-            _ => {
-                let test = self
-                    .state
-                    .lock()
-                    .test
-                    .clone()
-                    .filter(|(secret, _)| *secret == request.query.test);
-                match test.and_then(|(_, queue)| queue.try_reserve_owned().ok()) {
-                    Some(place) => drop(place.send(request)),
-                    None => {
-                        request
-                            .refuse(&Error::NotFound(
-                                "no such test is running; start again".into(),
-                            ))
-                            .await;
-                    }
-                }
-            }
+            _ => match self.place_in_test(&request) {
+                Ok(place) => drop(place.send(request)),
+                Err(error) => request.refuse(&error).await,
+            },
         }
     }
 
-    /// Reserves the node, and only then spends the ticket.
-    async fn admit(&self, ticket: &str) -> Result<visit::Admission, Error> {
+    /// Checks the ticket and the test's options, reserves the node, and only then spends the ticket.
+    async fn admit<T>(
+        &self,
+        request: &Request,
+        read_options: impl FnOnce() -> Result<T, Error>,
+    ) -> Result<(Admission, T), Error> {
+        let ticket = &request.query.ticket;
         let open_to_all = self.local.config().browser;
         let check = |expires: Option<Instant>| {
             if open_to_all || expires > Some(Instant::now()) {
                 return Ok(());
             }
+            tracing::debug!(visitor = %request.peer, "refusing a ticket for a path test");
+            self.local.cx.count("path.refused.not_allowed", 1);
             Err(Error::Forbidden(
                 "the ticket is invalid, used or expired; ask for a new one".into(),
             ))
         };
         check(self.state.lock().tickets.get(ticket).copied())?;
+        let options = read_options()?;
         let slot = self.local.reserve().await?;
 
         let mut state = self.state.lock();
         check(state.tickets.remove(ticket))?;
         let secret = random_id::<16>()?;
         let (queue, requests) = mpsc::channel(QUEUE_MAX);
-        state.test = Some((secret.clone(), queue));
-        Ok(visit::Admission {
+        state.test = Some(RunningTest {
+            secret: secret.clone(),
+            visitor: request.peer.ip(),
+            queue,
+        });
+        let admission = Admission {
             secret,
             requests,
-            _slot: slot,
-        })
+            slot,
+        };
+        Ok((admission, options))
+    }
+
+    /// Returns a place in the queue of the running test, if `request` belongs to that.
+    fn place_in_test(&self, request: &Request) -> Result<mpsc::OwnedPermit<Request>, Error> {
+        let ended = || Error::NotFound("no such test is running; start again".into());
+        let state = self.state.lock();
+        let test = state.test.as_ref();
+        let test = test
+            .filter(|test| test.secret == request.query.test)
+            .ok_or_else(ended)?;
+        if test.visitor != request.peer.ip() {
+            return Err(permit::refuse(
+                &self.local,
+                "tests only with the IP address that presented the ticket, and yours has changed",
+            ));
+        }
+        test.queue.clone().try_reserve_owned().map_err(|_| ended())
     }
 }

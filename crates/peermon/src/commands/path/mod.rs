@@ -22,6 +22,9 @@ use crate::output::Output;
 ///
 /// If the nodes have several networks, the test uses the one that B's name leads to on A, as scp
 /// would. Give a node's address instead of its name to test another.
+///
+/// With the URL from `peermon path ticket`, tests the path between this host and the ticket's node.
+/// That needs neither root nor a daemon, and works from behind NAT.
 #[derive(clap::Args, Debug)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -31,6 +34,7 @@ Examples:
   peermon path node1 node2 --quick --rate 200M
   peermon path node1 10.2.0.2
   peermon path node1 iperf3://dtn.example.org
+  peermon path 'http://192.0.2.1:19814/?ticket=TICKET'
   peermon path estimate node1 node2 --size 500G"
 )]
 pub(crate) struct Args {
@@ -61,7 +65,7 @@ pub(crate) fn run(
     let json = args.json;
     let client = || connect(connection);
     match &args.command {
-        None => run::run(&args.test, json, &client()?, output),
+        None => run::run(&args.test, json, connection, output),
         Some(Command::List(args)) => list::run(args, json, &client()?, output),
         Some(Command::Show(args)) => show::run(args, json, &client()?, output),
         Some(Command::Analyze(args)) => analyze::run(args, json, output),

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub(super) struct ReportArgs {
     /// Remove names, addresses and contacts from the output
     #[arg(long)]
-    anonymize: bool,
+    pub(super) anonymize: bool,
     /// Also write a self-contained HTML report
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,

@@ -1,18 +1,21 @@
 use super::report::ReportArgs;
 use crate::Failure;
+use crate::cli::ConnectArgs;
+use crate::connect::connect;
 use crate::duration::parse_seconds;
 use crate::output::{Output, Progress, sanitise};
-use peermon_api::{Connection, ConnectionExt};
+use peermon_api::ConnectionExt;
+use peermon_diagnosis::Report;
 use peermon_diagnosis::units::parse_bit_rate;
 use peermon_paths::api::{PathEvent, RunPathTest};
+use peermon_paths::visitor;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct TestArgs {
-    /// A node
+    /// A node, or the URL of a ticket
     #[arg(required = true)]
     a: Option<String>,
     /// Another node, or a server such as `iperf3://HOST:PORT` or `stamp://HOST:PORT`
-    #[arg(required = true)]
     b: Option<String>,
     /// Run a shorter test, without parallel streams and two-way TCP
     #[arg(long)]
@@ -48,7 +51,7 @@ pub(super) struct TestArgs {
 pub(super) fn run(
     args: &TestArgs,
     json: bool,
-    client: &dyn Connection,
+    connection: &ConnectArgs,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let request = RunPathTest {
@@ -65,30 +68,49 @@ pub(super) fn run(
     };
 
     let mut progress = Progress::new(true);
-    for event in client.subscribe(&request)? {
-        progress.hide(output)?;
+    let mut show_progress = |done, total, step: &str| {
+        let text = sanitise(&format!("done; testing {step}"));
+        // A terminal that has gone shows when the report is printed.
+        progress.hide(output).ok();
+        progress.show(done, total, &text, output).ok();
+    };
+    let report = match (request.a.contains("://"), &args.b) {
+        (true, None) => {
+            let url = request.a.parse()?;
+            visitor::run(&url, &request, args.report.anonymize, &mut show_progress)
+                .map_err(Failure::from)
+        }
+        (false, Some(_)) => ask_daemon(&request, connection, &mut show_progress),
+        _ => Err(Failure::new(
+            "give two hosts, as in `peermon path node1 node2`, or only the URL of a ticket",
+        )),
+    };
+    progress.hide(output)?;
+
+    let report = report?;
+    let partial = report.partial;
+    args.report.print(report, json, output)?;
+    if partial {
+        return Err(Failure::new(
+            "the report is partial; check both hosts and try again",
+        ));
+    }
+    Ok(())
+}
+
+/// Has the local daemon coordinate the test.
+fn ask_daemon(
+    request: &RunPathTest,
+    connection: &ConnectArgs,
+    show_progress: &mut dyn FnMut(usize, usize, &str),
+) -> Result<Report, Failure> {
+    let client = connect(connection)?;
+    for event in client.subscribe(request)? {
         match event? {
-            PathEvent::Progress { done, total, step } => {
-                progress.show(
-                    done,
-                    total,
-                    &sanitise(&format!("done; testing {step}")),
-                    output,
-                )?;
-            }
-            PathEvent::Report(report) => {
-                let partial = report.partial;
-                args.report.print(*report, json, output)?;
-                if partial {
-                    return Err(Failure::new(
-                        "the report is partial; check both hosts and try again",
-                    ));
-                }
-                return Ok(());
-            }
+            PathEvent::Progress { done, total, step } => show_progress(done, total, &step),
+            PathEvent::Report(report) => return Ok(*report),
         }
     }
-    progress.hide(output)?;
     Err(Failure::new(
         "the local daemon stopped during the test; start it and try again",
     ))

@@ -5,6 +5,9 @@ use peermon_api::{Connection, ConnectionExt};
 use peermon_paths::api::CreatePathTicket;
 
 /// Let a host outside the cluster run one test against this node
+///
+/// Prints a URL for `peermon path URL`, a browser or peermon-path. That host must reach this node
+/// on TCP and UDP port 19814, and needs no open port itself.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:\n  peermon path ticket --ttl 1h")]
 pub(super) struct Args {
@@ -29,7 +32,8 @@ pub(super) fn run(
     }
     output.line(&ticket.url)?;
     output.hint(&format!(
-        "Within {}, open this address in a browser or pass it to peermon-path.",
+        "This allows one test within {}. On Linux, run `peermon path 'URL'` with it, which needs no \
+         root or daemon. A browser or peermon-path runs a more limited test.",
         seconds(args.ttl.into())
     ))
 }
