@@ -33,8 +33,9 @@ pub const CLOCK_LEAD_MAX: Duration = Duration::from_hours(24);
 const EVENTS_MAX: usize = 2048;
 /// Concurrent requests of one fan-out, which bounds the connections that it opens at once.
 const FAN_OUT_MAX: usize = 64;
-/// Time for features to finish their work before a stopping node leaves. It is Prometheus's default timeout of a scrape.
-pub const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for features to finish their work before a stopping node leaves. A scrape with Prometheus's default timeout
+/// of 10 s fits, with the time to confirm that its target has not answered.
+pub const FINISH_TIMEOUT: Duration = Duration::from_secs(12);
 /// Time for features to save their state on a clean stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 

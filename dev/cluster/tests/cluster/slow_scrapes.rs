@@ -11,12 +11,17 @@ const TARGETS: usize = 30;
 
 #[test]
 fn reboot_finishes_the_scrapes_that_have_begun() {
-    check_reboot(15, 8);
+    check_reboot(15, 8, 30);
 }
 
 #[test]
 fn next_poller_repeats_the_scrapes_that_would_hold_up_a_reboot() {
-    check_reboot(60, 25);
+    check_reboot(60, 25, 120);
+}
+
+#[test]
+fn rules_read_the_only_scrape_of_a_stand_in() {
+    check_reboot(60, 25, 45);
 }
 
 #[test]
@@ -27,23 +32,33 @@ fn targets_that_are_down_do_not_hold_up_a_stop() {
     });
 }
 
-/// Checks that each target has a sample for each `interval` around a reboot, if it answers after `seconds`.
-fn check_reboot(interval: u64, seconds: u64) {
+/// Checks that queries and rules have a sample of each target for each `interval`, if the targets answer after `seconds`
+/// and a node is off for `pause`. All are in seconds.
+fn check_reboot(interval: u64, seconds: u64, pause: u64) {
     run(3, async move |sim| {
         add_targets(&sim, interval, seconds).await;
-        assert!(stop(&sim).await < Duration::from_secs(12));
-        pass(2 * interval).await;
-        sim.restart(OWNER).await;
-        pass(3 * interval).await;
+        // The newest of the four scrapes can be under way.
+        let too_few = format!("count_over_time(scrapes[{}s]) < 3", 4 * interval);
+        sim.set_rule("too-few", &too_few).await;
+        pass(interval).await;
 
-        let window = 6 * interval;
+        assert!(stop(&sim).await < Duration::from_secs(14));
+        pass(pause).await;
+        sim.restart(OWNER).await;
+        pass(5 * interval).await;
+
+        let paged = sim.notices().map(|notice| notice.key);
+        let paged = Vec::from_iter(paged.filter(|key| key.starts_with("too-few")));
+        assert!(paged.is_empty(), "{paged:?}");
+
+        let window = 8 * interval;
         let request = Evaluate {
             query: format!("count_over_time(scrapes[{window}s] offset {interval}s)"),
             ..Evaluate::default()
         };
         let series = sim.call(ADMIN, request).await.series;
         let counts = Vec::from_iter(series.iter().map(|series| series.points[0].1));
-        assert_eq!(counts, [6.0; TARGETS]);
+        assert_eq!(counts, [8.0; TARGETS]);
     });
 }
 

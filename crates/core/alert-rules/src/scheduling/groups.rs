@@ -31,6 +31,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// If a target takes longer than this to answer, its previous poller may have finished a scrape after the takeover had
+/// read the windows.
+const SLOW_POLL: Duration = Duration::from_secs(2);
+
 #[derive(Debug, Default)]
 pub(crate) struct SeriesGroups {
     all: BTreeMap<SeriesGroup, Progress>,
@@ -86,6 +90,8 @@ pub(crate) struct Progress {
     is_new: bool,
     /// Whether a job of the group has moved to another node since the last [`SeriesGroups::review`].
     has_left: bool,
+    /// When the first poll of a job that has moved here began, if it has ended since the last [`SeriesGroups::review`].
+    first_poll: Option<Timestamp>,
 }
 
 /// An unfinished takeover: the history of a series group has not been read completely yet.
@@ -145,8 +151,11 @@ impl SeriesGroups {
         let can_move = can_move();
         let group = rule.series_group(&series.key.target, job);
         self.left_to_others.remove(&group);
-        self.stop_awaiting(&group, job);
+        let was_awaited = self.stop_awaiting(&group, job);
         let progress = self.all.entry(group).or_default();
+        if was_awaited {
+            progress.first_poll = Some(point.time);
+        }
         progress.series = progress.series + usize::from(is_selected && !point.is_end())
             - usize::from(is_selected && has_ended);
         progress.has_other_producer |= is_selected && !series.is_built_in();
@@ -609,8 +618,12 @@ impl Progress {
     fn update(&mut self, eval: &EvalContext<'_>, overlap: Overlap, is_own: bool) {
         let now = eval.snapshot.wall.whole_millis();
         let was_by_query = self.by_query;
-        let is_new =
-            std::mem::take(&mut self.is_new) || (self.is_shared && overlap == Overlap::Exclusive);
+        let is_slow = |began| now.since(began) > SLOW_POLL;
+        let may_lack_scrape =
+            self.first_poll.take().is_some_and(is_slow) && !eval.rule.window().is_zero();
+        let is_new = std::mem::take(&mut self.is_new)
+            || may_lack_scrape
+            || (self.is_shared && overlap == Overlap::Exclusive);
         self.is_certain = overlap != Overlap::Unknown;
         if self.is_certain {
             self.is_shared = overlap == Overlap::Shared;
