@@ -118,7 +118,8 @@ impl Server {
             let (response, client) = loop {
                 let was_open = open.is_some();
                 let client = self.connect(env, &url, address, open.take()).await?;
-                let response = http::send(client.get(&url).headers(headers.clone())).await;
+                let request = client.get(&url).headers(headers.clone());
+                let response = http::send(request.timeout(self.timeout)).await;
                 // The server or a firewall may have dropped the connection without notice.
                 if response.is_ok() || !was_open || instant() - start >= self.timeout {
                     break (response, client);
