@@ -25,7 +25,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::tcp::OwnedWriteHalf;
@@ -45,6 +45,8 @@ const LIFETIME_MARGIN: Duration = Duration::from_secs(45);
 const REPLY_BYTES: usize = PACKET_SIZE + 28;
 /// Replies may always take this many bits per second, because lost ones would look like a fault.
 const REPLY_RATE_MIN: f64 = 5e5;
+/// The bits per second of replies while the node itself sends. An honest visitor then needs 29,000.
+const REPLY_RATE_BESIDE_LOAD: f64 = 1e5;
 
 /// Returns the options in a request to start a test, if this node allows them.
 pub(super) fn options(local: &Local, request: &Request) -> Result<RunPathTest, Error> {
@@ -87,6 +89,7 @@ pub(super) async fn run(
         answers: Mutex::default(),
         connections: Mutex::default(),
         reflector: watch::Sender::new(None),
+        is_sending: Arc::default(),
     });
     let mut conversation = Box::pin(visit.converse(inbox, writer, unsent, admission.requests));
     let test = Box::pin(visit.test(store, admission.slot, options, name, facts));
@@ -120,6 +123,8 @@ struct Visit {
     connections: Mutex<HashMap<u32, mpsc::Sender<Request>>>,
     /// Where the latest announcement of the visitor's reflector came from.
     reflector: watch::Sender<Option<SocketAddr>>,
+    /// Whether a step of the node is using its rate, so that little is left for replies to probes.
+    is_sending: Arc<AtomicBool>,
 }
 
 impl Visit {
@@ -249,6 +254,8 @@ impl Visit {
         let announced = self.reflector.clone();
         let max_rate = self.local.limits().max_rate;
         let throttle = max_rate.map(|rate| Throttle::new(rate.max(REPLY_RATE_MIN)));
+        let beside_load = Throttle::new(REPLY_RATE_BESIDE_LOAD);
+        let is_sending = Arc::clone(&self.is_sending);
         let admits = move |source: SocketAddr, data: &[u8]| {
             if source.ip() != visitor {
                 return false;
@@ -256,6 +263,9 @@ impl Visit {
             if data == secret.as_bytes() {
                 announced.send_replace(Some(source));
                 return false;
+            }
+            if is_sending.load(Ordering::Relaxed) {
+                return beside_load.try_charge(REPLY_BYTES);
             }
             throttle
                 .as_ref()
@@ -341,8 +351,14 @@ impl Driver for NodeEnd {
             let load = local.limits().apply(duration, rate);
             let mut path = self.path.lock().await;
             permit::load(local, &path, action, load)?;
-            let result = self.tester.measure(&*self.visit, &mut path, action, load);
-            result.await.map_err(failed)
+
+            // Both ends explore the route at once, with bursts that need all their replies.
+            let is_sending = &self.visit.is_sending;
+            is_sending.store(!matches!(action, Action::Reach), Ordering::Relaxed);
+            let measure = self.tester.measure(&*self.visit, &mut path, action, load);
+            let result = measure.await;
+            is_sending.store(false, Ordering::Relaxed);
+            result.map_err(failed)
         })
     }
 }

@@ -308,6 +308,32 @@ async fn visitor_cannot_exceed_the_rate_of_the_node() {
 }
 
 #[tokio::test]
+async fn flood_of_probes_adds_little_to_a_download() {
+    let cluster = node();
+    let mut visitor = Scripted::start(&ticket(&cluster, 60).await).await;
+    let id = visitor.until(download).await;
+    visitor.open(VISITOR, id).await;
+    // The node has begun its transfer, and waits for this connection.
+    visitor.until(download).await;
+
+    let socket = UdpSocket::bind((IpAddr::from(VISITOR), 0)).await.unwrap();
+    let probe = stamp::request(0, stamp::NtpTime::from_unix(Duration::ZERO), None);
+    let start = Instant::now();
+    let mut replies = 0;
+    while start.elapsed() < Duration::from_secs(1) {
+        for _ in 0..20 {
+            socket.send_to(&probe, visitor.node).await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        while socket.try_recv(&mut [0; 64]).is_ok() {
+            replies += 1;
+        }
+    }
+    let rate = f64::from(replies) * probe.len() as f64 * 8.0 / start.elapsed().as_secs_f64();
+    assert!(replies > 0 && rate < 0.1 * RATE, "{rate}");
+}
+
+#[tokio::test]
 async fn anonymous_visitor_is_measured_but_not_identified() {
     let cluster = node();
     let options = RunPathTest {
