@@ -96,13 +96,7 @@ fn conclude(measurements: &Measurements, findings: &[Finding]) -> (Verdict, Stri
         .as_ref()
         .map(|reason| format!("The test ended early: {reason}. "))
         .unwrap_or_default();
-    let gaps: String = findings
-        .iter()
-        .filter(|finding| {
-            [rules::UNEXPLAINED, rules::LIMITED_TEST].contains(&finding.rule.as_str())
-        })
-        .map(|gap| gap.summary.clone() + " ")
-        .collect();
+    let gaps = summaries(findings, rules::UNEXPLAINED);
     if let Some(top) = findings.first().filter(|top| top.severity > Severity::Info) {
         return (
             Verdict::Problem,
@@ -125,6 +119,7 @@ fn conclude(measurements: &Measurements, findings: &[Finding]) -> (Verdict, Stri
             .map(|rtt| format!("The round trip takes {}.", delay(rtt))),
     );
 
+    let gaps = summaries(findings, rules::LIMITED_TEST) + &gaps;
     let doubt = if !interruption.is_empty() {
         &interruption
     } else if results.is_empty() {
@@ -146,6 +141,12 @@ fn conclude(measurements: &Measurements, findings: &[Finding]) -> (Verdict, Stri
             .trim()
             .into(),
     )
+}
+
+/// Returns the summaries of one rule's findings, each followed by a space.
+fn summaries(findings: &[Finding], rule: &str) -> String {
+    let of_rule = findings.iter().filter(|finding| finding.rule == rule);
+    of_rule.map(|it| it.summary.clone() + " ").collect()
 }
 
 fn is_capped_below_expected(flow: &Flow<'_>) -> bool {

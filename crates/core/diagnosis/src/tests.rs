@@ -403,7 +403,7 @@ fn browser_test_is_never_ok() {
     let check = |verdict, rule: &str, change| {
         let report = diagnose(change);
         assert_eq!((report.verdict, &*report.findings[0].rule), (verdict, rule));
-        assert!(report.summary.contains("`peermon path URL`"));
+        assert!(export::text(&report).contains("`peermon path URL`"));
     };
 
     check(Verdict::Inconclusive, "limited_test", |path| {

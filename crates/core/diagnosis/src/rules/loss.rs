@@ -122,8 +122,14 @@ fn from_paced_transfer(flow: &Flow<'_>) -> Option<Finding> {
         bit_rate(paced.bits_per_second),
         bit_rate(flow.rate()?)
     );
-    Some(flow.finding(Domain::Network, summary).severity(Severity::warning_if(info.retransmitted() >= SHARE_MIN)).evidence(evidence)
-.advice("Check the error and drop counters of the ports along the route, and their utilisation."))
+    let advice =
+        "Check the error and drop counters of the ports along the route, and their utilisation.";
+    Some(
+        flow.finding(Domain::Network, summary)
+            .severity(Severity::warning_if(info.retransmitted() >= SHARE_MIN))
+            .evidence(evidence)
+            .advice(advice),
+    )
 }
 
 /// A browser's upload shows only in the receiver's counters, which count gaps and not what caused them.
