@@ -44,7 +44,7 @@ impl ReportArgs {
         };
         std::fs::write(file, export::html(&report)).map_err(|error| {
             Failure::new(format!(
-                "cannot write {}: {error}; retry with `peermon path show {} --html FILE`",
+                "cannot write {}: {error}; on a node, run `peermon path show {} --html FILE`",
                 file.display(),
                 report.id
             ))
