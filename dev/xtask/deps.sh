@@ -143,6 +143,9 @@ fi
 if [ "$level" = bench ]; then
     need serf serf
     need netdata netdata-core
+    need slurmdbd slurmdbd
+    need mariadbd mariadb-server-core
+    need mariadb mariadb-client-core
 fi
 if [ ${#missing[@]} = 0 ]; then
     [ "$level" != long ] || unpack_guest_kernel

@@ -69,6 +69,9 @@ enum Benchmark {
     /// Gossip of real daemons, against chitchat and Serf (root)
     #[command(disable_help_flag = true)]
     Comparisons(Forwarded),
+    /// Two users' waiting jobs, against Slurm with fair share (root)
+    #[command(disable_help_flag = true)]
+    Jobs(Forwarded),
     /// Real daemons, against the simulator
     Scale {
         /// Cluster size
@@ -122,6 +125,7 @@ fn main() -> Result<()> {
         Benchmark::Alerts(length) => alerts::run(&peermon, length.get()),
         Benchmark::Path(length) => path::run(&peermon, length.get()),
         Benchmark::Comparisons(Forwarded { args }) => run_comparisons(&peermon, &args),
+        Benchmark::Jobs(Forwarded { args }) => run_jobs(&peermon, &args),
         Benchmark::Scale { nodes, length } => scale::run(&peermon, nodes, length.get()),
         Benchmark::Gossip(options) => gossip::run(&options),
         Benchmark::Placement(options) => placement::run(&options),
@@ -138,6 +142,12 @@ fn run_comparisons(peermon: &Path, args: &[String]) -> Result<()> {
     cargo.args(["run", "--release", "--locked", "--manifest-path", manifest]);
     cargo.args(["--", "--peermon"]).arg(peermon).args(args);
     Err(cargo.exec().into())
+}
+
+fn run_jobs(peermon: &Path, args: &[String]) -> Result<()> {
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/jobs.py"));
+    script.arg("--peermon").arg(peermon).args(args);
+    Err(script.exec().into())
 }
 
 /// Returns a parser for a number in `range`.
