@@ -28,7 +28,7 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Check that the tag is the version
         run: test "v$(cargo pkgid --locked -p peermon | sed 's/.*[#@]//')" = "$GITHUB_REF_NAME"
-      - run: rustup target add aarch64-unknown-linux-gnu
+      - run: rustup target add aarch64-unknown-linux-gnu x86_64-pc-windows-gnu
       - run: make dist ARCHITECTURES="x86_64 aarch64"
         env:
           # The maintainer of the .deb. If these repository variables are not set, it has a placeholder.
