@@ -79,6 +79,15 @@ impl Contact {
         matches!(self.update(cx), Standing::Doubtful { since } if answered < Some(since))
     }
 
+    /// Takes the news that this node polls nothing through the network. Until it does again, it stops following the
+    /// members, so whatever it has concluded would be out of date then.
+    pub(crate) fn reset(&self, cx: &Context) {
+        let mut state = self.0.lock();
+        if state.standing != Standing::Connected {
+            state.change(cx, Standing::Connected, "no target needs the network");
+        }
+    }
+
     /// Takes the news that a target has answered.
     pub(crate) fn handle_answer(&self, location: Location) {
         if matches!(location, Location::Member | Location::Outside) {

@@ -184,6 +184,8 @@ impl Scheduler {
             let mut runners = self.polls.values().map(|task| &task.subject);
             if runners.any(|runner| runner.location != Location::Local) {
                 pool.contact.is_doubtful(&cx, None);
+            } else {
+                pool.contact.reset(&cx);
             }
             self.leaving.retain(|(until, _)| Instant::now() < *until);
             self.report();

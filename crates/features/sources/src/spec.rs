@@ -269,6 +269,7 @@ impl Spec {
             && (self.interval, self.timeout) == (other.interval, other.timeout)
             && (&self.metric_rules, self.scrape) == (&other.metric_rules, other.scrape)
             && self.refusal == other.refusal
+            && self.has_one_owner() == other.has_one_owner()
     }
 
     /// Returns the address that a listener binds: `IP:PORT`, `IP`, `PORT` or nothing.

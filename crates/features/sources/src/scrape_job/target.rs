@@ -204,6 +204,8 @@ impl Job {
             ..Spec::clone(&self.spec)
         };
         spec.definition.target.clone_from(&target.address);
+        // A target that stays on its node keeps running when the job's choice of nodes changes.
+        spec.definition.nodes = None;
         spec
     }
 
