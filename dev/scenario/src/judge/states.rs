@@ -14,6 +14,16 @@ use std::ops::Range;
 /// extrapolation depends on where the samples lie in the window.
 const RATE_ERROR: f64 = 0.25;
 
+const LOOKBACK_SECONDS: u32 = (peermon_promql::LOOKBACK / 1000) as u32;
+
+/// What is wrong with one point of an answer.
+struct Finding<'a> {
+    check: &'a str,
+    text: &'a str,
+    /// Whether missing samples explain it. That is no harm if the answer has a warning.
+    only_lacks_samples: bool,
+}
+
 /// Reports each `missing-state`, `false-state`, `missing-sample`, `false-sample` and `sample-value`.
 pub(super) fn check_round(oracle: &Oracle<'_>, round: &Round, report: &mut Report<'_>) {
     let scenario = report.scenario;
@@ -269,13 +279,14 @@ impl History<'_> {
             if is_misplaced && !was_wrong {
                 self.add(aspect, labels, time, value, report);
             } else if let Some(value) = wrong_value.filter(|_| !was_wrong) {
-                self.report(
-                    "sample-value",
-                    labels,
-                    time,
-                    &format!("has the value {value}"),
-                    report,
-                );
+                // If newer samples are missing, a point repeats the last one for up to the lookback.
+                let lookback = shown.start.saturating_sub(LOOKBACK_SECONDS)..shown.end;
+                let finding = Finding {
+                    check: "sample-value",
+                    text: &format!("has the value {value}"),
+                    only_lacks_samples: is_plausible(expected, &lookback, value),
+                };
+                self.report(&finding, labels, time, report);
             }
             reported = (is_misplaced || wrong_value.is_some()).then_some(verdict);
         }
@@ -297,10 +308,16 @@ impl History<'_> {
             (Aspect::Series, Some(_)) => ("false-sample", "has this series"),
             (Aspect::Series, None) => ("missing-sample", "lacks this series"),
         };
-        self.report(check, labels, time, text, report);
+        let finding = Finding {
+            check,
+            text,
+            only_lacks_samples: check == "missing-sample",
+        };
+        self.report(&finding, labels, time, report);
     }
 
-    fn report(&self, check: &str, labels: &Labels, time: i64, text: &str, report: &mut Report<'_>) {
+    fn report(&self, finding: &Finding<'_>, labels: &Labels, time: i64, report: &mut Report<'_>) {
+        let Finding { check, text, .. } = *finding;
         let Round {
             node, time: asked, ..
         } = *self.round;
@@ -313,7 +330,7 @@ impl History<'_> {
         let about = About::rule(self.oracle, labels).asked_at(asked);
         let mut records = report.scenario.records.iter();
         let is_recorded = records.any(|rule| rule.name == about.subject);
-        let is_declared = check == "missing-sample" && !self.answer.warnings.is_empty();
+        let is_declared = finding.only_lacks_samples && !self.answer.warnings.is_empty();
         let about = about.harmless_if(is_recorded || is_declared);
         report.push(
             report.verdict_on_result(about, second(time)),
