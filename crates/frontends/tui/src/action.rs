@@ -1,6 +1,7 @@
 //! Changes that the user can make, and the dialog that asks for their details.
 
 use crate::prompt::Prompt;
+use crate::waiting_jobs::WaitingList;
 use peermon_api::{Alert, Error, NodeView};
 use peermon_model::units::parse_duration;
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
@@ -34,6 +35,8 @@ pub enum Action {
     },
     /// Return the node with this name to placement.
     Undrain(String),
+    /// Cancel the waiting job with this ID.
+    CancelJob(String),
 }
 
 /// Performs an [`Action`], and returns a sentence that confirms it. It may block.
@@ -48,6 +51,7 @@ pub(crate) enum Subject {
     },
     Drain(String),
     Undrain(String),
+    WaitingJob(String),
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -138,6 +142,15 @@ impl Dialog {
         Dialog::new("Drain", subjects, fields)
     }
 
+    /// Lists the waiting jobs in their order, and offers to cancel one. Returns `None` if no job waits.
+    pub(crate) fn waiting_jobs(list: &WaitingList) -> Option<Dialog> {
+        let subjects = Vec::from_iter(list.jobs.iter().map(|job| {
+            let description = format!("{}  {:8}  {}", job.id, job.user, job.detail);
+            (Subject::WaitingJob(job.id.clone()), description)
+        }));
+        (!subjects.is_empty()).then(|| Dialog::new("Waiting jobs", subjects, Vec::new()))
+    }
+
     fn new(title: &'static str, subjects: Vec<(Subject, String)>, fields: Vec<Field>) -> Dialog {
         Dialog {
             title,
@@ -204,6 +217,7 @@ impl Dialog {
                 reason,
             },
             Subject::Undrain(node) => Action::Undrain(node),
+            Subject::WaitingJob(id) => Action::CancelJob(id),
         })
     }
 }

@@ -13,6 +13,7 @@ use crate::prompt::Prompt;
 use crate::table::{Id, Table};
 use crate::targets::{TargetData, Targets};
 use crate::theme::{ColourDepth, Palette, Theme};
+use crate::waiting_jobs::WaitingList;
 use peermon_model::Instant;
 use ratatui::crossterm::event::{KeyEvent, MouseEvent};
 use std::collections::VecDeque;
@@ -72,8 +73,8 @@ pub enum Input {
     Table(Box<PreparedTable>),
     /// The daemon returned the firing alerts.
     Alerts(Vec<peermon_api::Alert>),
-    /// The line about the waiting jobs has changed.
-    WaitingJobs(Option<String>),
+    /// The waiting jobs have changed.
+    WaitingJobs(WaitingList),
     /// The daemon returned history for the sparklines.
     Backfill(Box<Backfill>),
     /// The daemon returned details of a node.
@@ -165,8 +166,7 @@ pub struct App {
     pub(crate) connection: Connection,
     pub(crate) table: Option<Table>,
     pub(crate) alerts: Vec<peermon_api::Alert>,
-    /// The line about the waiting jobs, if there are any.
-    pub(crate) waiting_jobs: Option<String>,
+    pub(crate) waiting_jobs: WaitingList,
     pub(crate) history: History,
     pub(crate) columns: Columns,
     pub(crate) list: NodeList,
@@ -238,7 +238,7 @@ impl App {
             last_click: None,
             non_interactive: false,
             alerts: Vec::new(),
-            waiting_jobs: None,
+            waiting_jobs: WaitingList::default(),
             effects: VecDeque::new(),
             retired: None,
         })

@@ -62,3 +62,4 @@ pub use table::{ClusterState, Scales};
 pub use targets::TargetData;
 pub use terminal::run;
 pub use theme::{ColourDepth, Theme};
+pub use waiting_jobs::WaitingList;

@@ -7,6 +7,7 @@ use crate::poller;
 use crate::table::{ClusterState, Totals};
 use crate::text::width;
 use crate::theme::Theme;
+use crate::waiting_jobs::WaitingList;
 use peermon_api::{Connection, NodeView, ZoneView};
 use peermon_expr::Error as ExpressionError;
 use peermon_model::Instant;
@@ -133,7 +134,7 @@ pub fn report(service: &dyn Connection, options: &Options) -> Result<Report, Rep
     let cluster = poller::fetch_cluster(service, &alerts).map_err(ReportError::Daemon)?;
     let best = cluster.best.iter().map(|node| node.id.clone()).collect();
     let zones = cluster.zones.clone();
-    let app = build_app(cluster, Vec::new(), None, options, 80)?;
+    let app = build_app(cluster, Vec::new(), WaitingList::default(), options, 80)?;
     let Some(table) = &app.table else {
         return Err(ReportError::Option(
             "internal error: the cluster table is missing".into(),
@@ -168,7 +169,7 @@ pub fn report(service: &dyn Connection, options: &Options) -> Result<Report, Rep
 fn build_app(
     cluster: ClusterState,
     alerts: Vec<peermon_api::Alert>,
-    waiting_jobs: Option<String>,
+    waiting_jobs: WaitingList,
     options: &Options,
     columns: u16,
 ) -> Result<App, ReportError> {

@@ -9,6 +9,7 @@ use crate::prepared::PreparedTable;
 use crate::processes::ProcessDetails;
 use crate::table::{BEST_COUNT, ClusterState};
 use crate::targets;
+use crate::waiting_jobs::WaitingList;
 use peermon_api::{
     Alert, AlertSeverity, BestQuery, Connection, ConnectionExt, Error, ListAlerts, ListZones,
     NodesQuery, SeriesQuery,
@@ -197,7 +198,7 @@ fn run(
     let mut paused = false;
     let mut last_response: Option<Instant> = None;
     let mut alerts = None;
-    let mut waiting_jobs = None;
+    let mut waiting_jobs = WaitingList::default();
     let mut jobs_due = Instant::now();
     loop {
         if input_tx.send(Input::RequestSent).is_err() {
@@ -229,11 +230,11 @@ fn run(
         }
 
         if !failed && jobs_due <= started {
-            let line = crate::waiting_jobs::fetch(service);
+            let list = crate::waiting_jobs::fetch(service);
             jobs_due = Instant::now() + WAITING_JOBS_INTERVAL;
-            if line != waiting_jobs {
-                waiting_jobs.clone_from(&line);
-                input_tx.send(Input::WaitingJobs(line)).ok();
+            if list != waiting_jobs {
+                waiting_jobs.clone_from(&list);
+                input_tx.send(Input::WaitingJobs(list)).ok();
             }
         }
 

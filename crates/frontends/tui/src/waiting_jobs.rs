@@ -1,4 +1,4 @@
-//! The line about the jobs that wait for their turn.
+//! The jobs that wait for their turn.
 //!
 //! A frontend cannot depend on a feature, so these types declare the fields of `jobs/waiting` that it shows.
 
@@ -13,43 +13,48 @@ impl Call for ListWaiting {
     const ROUTE: Route = Route::query("jobs/waiting");
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct WaitingList {
-    jobs: Vec<WaitingJob>,
+/// The waiting jobs of the cluster in their order, and each user's share.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct WaitingList {
+    pub(crate) jobs: Vec<WaitingJob>,
     users: Vec<JobShare>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct WaitingJob {
-    id: String,
-    user: String,
-    detail: String,
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct WaitingJob {
+    pub(crate) id: String,
+    pub(crate) user: String,
+    /// Its place, and what it waits for.
+    pub(crate) detail: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct JobShare {
     user: String,
     share: f64,
     waiting: u32,
 }
 
-/// Returns the line, or `None` if no job waits or the daemon cannot list them.
-pub(crate) fn fetch(service: &dyn Connection) -> Option<String> {
-    describe(&service.call(&ListWaiting {}).ok()?)
+/// Returns the list, which is empty if the daemon cannot give it.
+pub(crate) fn fetch(service: &dyn Connection) -> WaitingList {
+    service.call(&ListWaiting {}).unwrap_or_default()
 }
 
-fn describe(list: &WaitingList) -> Option<String> {
-    let first = list.jobs.first()?;
-    let user = |user: &JobShare| {
-        let percent = user.share * 100.0;
-        format!("{} {} (holds {percent:.0}%)", user.user, user.waiting)
-    };
-    let users = Vec::from_iter(list.users.iter().map(user)).join(", ");
-    let line = format!(
-        " Waiting jobs: {users}. {} of {} is {}",
-        first.id, first.user, first.detail
-    );
-    Some(line.replace(char::is_control, " "))
+impl WaitingList {
+    /// Returns one line about the users and the first job, or `None` if no job waits.
+    pub(crate) fn summary(&self) -> Option<String> {
+        let first = self.jobs.first()?;
+        let user = |user: &JobShare| {
+            let percent = user.share * 100.0;
+            format!("{} {} (holds {percent:.0}%)", user.user, user.waiting)
+        };
+        let users = Vec::from_iter(self.users.iter().map(user)).join(", ");
+        let line = format!(
+            " Waiting jobs: {users}. {} of {} is {}",
+            first.id, first.user, first.detail
+        );
+        Some(line.replace(char::is_control, " "))
+    }
 }
 
 #[cfg(test)]
@@ -64,7 +69,7 @@ mod tests {
             share: 0.5,
             waiting: 12,
         });
-        assert_eq!(describe(&list), None);
+        assert_eq!(list.summary(), None);
 
         list.jobs.push(WaitingJob {
             id: "run-3fa9c01d".into(),
@@ -72,6 +77,6 @@ mod tests {
             detail: "1st; needs 1 CPU on one node".into(),
         });
         let expected = " Waiting jobs: ada 12 (holds 50%). run-3fa9c01d of ada is 1st; needs 1 CPU on one node";
-        assert_eq!(describe(&list).as_deref(), Some(expected));
+        assert_eq!(list.summary().as_deref(), Some(expected));
     }
 }

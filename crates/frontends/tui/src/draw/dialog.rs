@@ -1,9 +1,9 @@
-//! The dialog that silences alerts or drains a node.
+//! The dialog that silences alerts, drains a node or cancels a waiting job.
 
 use super::header::wrap;
 use super::overlay::frame;
 use super::{Painter, width};
-use crate::action::{Dialog, Field, Progress};
+use crate::action::{Dialog, Field, Progress, Subject};
 use crate::theme::Role;
 use ratatui::layout::Rect;
 
@@ -59,7 +59,10 @@ pub(super) fn draw(dialog: &Dialog, painter: &mut Painter<'_>, screen: Rect) -> 
 fn message(dialog: &Dialog) -> (String, Role) {
     match &dialog.progress {
         Progress::Editing => {
-            let mut keys = vec!["Enter to confirm", "Esc to cancel"];
+            let mut keys = match dialog.subjects[dialog.selected].0 {
+                Subject::WaitingJob(_) => vec!["Enter to cancel the job", "Esc to close"],
+                _ => vec!["Enter to confirm", "Esc to cancel"],
+            };
             keys.extend((dialog.fields.len() > 1).then_some("Tab for the next field"));
             keys.extend((dialog.subjects.len() > 1).then_some("↑↓ to choose"));
             (keys.join(", "), Role::Dim)

@@ -37,6 +37,7 @@ const HELP: &[(&str, &str)] = &[
     ("m", "Toggle the heat map; c chooses the metric"),
     ("a", "Silence an alert, or all alerts of the selected node"),
     ("d", "Drain or undrain the selected node"),
+    ("w", "List the waiting jobs, and cancel one"),
     ("H", "Show the history of the selected node"),
     ("T", "Show polled devices and their ports"),
     ("c", "Choose columns"),

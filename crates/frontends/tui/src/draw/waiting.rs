@@ -10,11 +10,11 @@ const ROWS_MIN: u16 = 12;
 
 pub(super) fn height(app: &App) -> u16 {
     let is_overview = matches!(app.page, Page::List | Page::Map);
-    u16::from(is_overview && app.waiting_jobs.is_some() && app.size.1 >= ROWS_MIN)
+    u16::from(is_overview && !app.waiting_jobs.jobs.is_empty() && app.size.1 >= ROWS_MIN)
 }
 
 pub(super) fn draw(app: &App, painter: &mut Painter<'_>, area: Rect) {
-    if let Some(line) = app.waiting_jobs.as_ref().filter(|_| area.height > 0) {
-        painter.text(0, area.y, area.width, line, painter.style(Role::Text));
+    if let Some(line) = app.waiting_jobs.summary().filter(|_| area.height > 0) {
+        painter.text(0, area.y, area.width, &line, painter.style(Role::Text));
     }
 }

@@ -239,6 +239,7 @@ impl App {
             KeyCode::Char('d') => {
                 self.open_dialog(|app| Some(Dialog::drain(&app.current_node()?.view)));
             }
+            KeyCode::Char('w') => self.open_dialog(|app| Dialog::waiting_jobs(&app.waiting_jobs)),
             KeyCode::Char('H') => self.open_charts(),
             KeyCode::Char('T') => {
                 self.emit(Effect::PollTargets(None));

@@ -35,8 +35,8 @@ impl App {
                 self.alerts = alerts;
                 self.scroll_to_cursor();
             }
-            Input::WaitingJobs(line) => {
-                self.waiting_jobs = line;
+            Input::WaitingJobs(list) => {
+                self.waiting_jobs = list;
                 self.scroll_to_cursor();
             }
             Input::Backfill(backfill) => self.history.backfill(&backfill),

@@ -1,4 +1,4 @@
-//! The dialogs that silence an alert and drain a node.
+//! The dialogs that silence an alert, drain a node and cancel a job.
 
 use super::*;
 
@@ -78,4 +78,21 @@ fn drain_needs_a_reason_and_fits_any_screen() {
         ui.press(r#"d "機械 reason""#);
         ui.screen();
     }
+}
+
+#[test]
+fn waiting_jobs_are_listed_with_their_places_and_can_be_cancelled() {
+    let mut ui = Harness::with_cluster(12, &Options::default(), (80, 24));
+    let list = serde_json::json!({"users": [], "jobs": [
+        {"id": "run-3fa9c01d", "user": "bob", "detail": "1st; needs 2 GPUs on one node"},
+        {"id": "run-77b02e19", "user": "ada", "detail": "2nd; needs 1 GPU on one node"},
+    ]});
+    let list = serde_json::from_value(list).expect("a list of jobs");
+    ui.send(Input::WaitingJobs(list));
+    ui.press("w down");
+    assert_snapshot!("waiting_jobs_dialog", ui.screen());
+
+    ui.press("enter");
+    let cancel = Action::CancelJob("run-77b02e19".into());
+    assert_eq!(performed(&mut ui), [cancel]);
 }
