@@ -116,7 +116,7 @@ pub(crate) struct Runner {
     cx: Context,
     pool: Arc<Pool>,
     status: Mutex<Status>,
-    /// Whether the target has moved to another node, so that no further scrape may begin.
+    /// Whether the target has moved to another node or has new settings, so that no further scrape may begin.
     is_leaving: AtomicBool,
     /// Whether a scrape has begun, and is not yet published.
     is_scraping: watch::Sender<bool>,
@@ -236,7 +236,7 @@ impl Runner {
         self.status.lock().view.state == SourceState::Failed
     }
 
-    /// Sets whether the target has moved to another node. A scrape that has begun continues, but no other begins.
+    /// Sets whether the runner is about to be stopped. A scrape that has begun continues, but no other begins.
     pub(crate) fn set_leaving(&self, is_leaving: bool) {
         self.is_leaving.store(is_leaving, Ordering::SeqCst);
     }

@@ -6,7 +6,7 @@
 //! - A target whose settings and poller stay the same keeps running when its job changes.
 //! - A polled target that moves to another node is handed over: this node records no end of its series.
 //!   The series of a removed target end.
-//! - A scrape that has begun is finished before its target is handed over.
+//! - A scrape that has begun is finished before its target is handed over, or gets new settings.
 //!
 //! # Design
 //!
@@ -90,6 +90,8 @@ struct Scheduler {
     /// When to try again to start the targets for which there was no memory.
     retry: Option<Instant>,
     polls: BTreeMap<TargetId, Task<Arc<Runner>>>,
+    /// The targets that get their new settings once their scrapes have ended.
+    edited: BTreeSet<TargetId>,
     /// The scrape targets that have been removed, and until when rules and queries still see their last samples.
     leaving: Vec<(Instant, Arc<Runner>)>,
     /// By the key of the mechanism.
@@ -149,6 +151,7 @@ impl Scheduler {
             cluster: None,
             retry: None,
             polls: BTreeMap::new(),
+            edited: BTreeSet::new(),
             leaving: Vec::new(),
             discoveries: BTreeMap::new(),
             pollers: Weak::new(),
@@ -303,6 +306,7 @@ impl Scheduler {
         let mut cluster = cluster.with_pins(self.manager.discovery.pins());
         cluster.remember_names(&mut self.own_names);
         if self.cluster.as_ref() == Some(&cluster)
+            && self.edited.is_empty()
             && self.retry.is_none_or(|time| Instant::now() < time)
         {
             return;
@@ -345,15 +349,20 @@ impl Scheduler {
             describe_failures("too many targets to poll all of", &refused),
         );
 
+        let mut outdated = BTreeSet::new();
+        self.edited.clear();
         for (id, task) in &self.polls {
-            task.subject.set_leaving(plan.elsewhere.contains(id));
+            let (old, new) = (&task.subject, plan.polls.get(id));
+            let is_edited = new.is_some_and(|new| !new.spec.is_same(old.env.spec()));
+            old.set_leaving(is_edited || plan.elsewhere.contains(id));
+            if is_edited && old.is_scraping() {
+                self.edited.insert(id.clone());
+            } else if is_edited || (new.is_none() && !old.is_leaving()) {
+                outdated.insert(id.clone());
+            }
         }
+        let mut stopped = self.stop(|id, _| outdated.contains(id)).await;
         let handed_over = self.hand_over().await;
-        let is_unwanted = |id: &TargetId, old: &Runner| match plan.polls.get(id) {
-            Some(new) => !new.spec.is_same(old.env.spec()),
-            None => !old.is_leaving(),
-        };
-        let mut stopped = self.stop(is_unwanted).await;
         plan.polls.retain(|id, _| !self.polls.contains_key(id));
         if !plan.polls.is_empty() || !stopped.is_empty() || handed_over > 0 {
             tracing::info!(
@@ -415,7 +424,10 @@ impl Scheduler {
 
     /// Stops the targets that have moved to other nodes and have no scrape under way. Returns their number.
     async fn hand_over(&mut self) -> usize {
-        let is_done = |_: &TargetId, old: &Runner| old.is_leaving() && !old.is_scraping();
+        let edited = self.edited.clone();
+        let is_done = |id: &TargetId, old: &Runner| {
+            old.is_leaving() && !old.is_scraping() && !edited.contains(id)
+        };
         let stopped = self.stop(is_done).await;
         let count = stopped.len();
         for (id, runner) in stopped {

@@ -1,10 +1,10 @@
-//! Clean stops and returns while targets take long to answer.
+//! Clean stops, returns and edits while targets take long to answer.
 
 use crate::harness::store::COUNTER_PATH;
 use crate::harness::{ADMIN, OWNER, Sim, pass, run};
 use peermon_api::query::Evaluate;
 use peermon_cluster::elapsed;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const TARGETS: usize = 30;
@@ -29,6 +29,26 @@ fn targets_that_are_down_do_not_hold_up_a_stop() {
     run(3, async |sim| {
         add_targets(&sim, 15, 60).await;
         assert!(stop(&sim).await < Duration::from_secs(2));
+    });
+}
+
+#[test]
+fn edit_of_a_job_finishes_the_scrapes_that_have_begun() {
+    run(1, async |sim| {
+        add_targets(&sim, 15, 8).await;
+        let mut edited = job(15);
+        edited["timeout"] = "12s".into();
+        sim.add_job("app", OWNER, edited).await;
+        pass(30).await;
+
+        // Each target counts its scrapes, so the values have a gap where one was discarded.
+        let request = Evaluate {
+            query: "scrapes - count_over_time(scrapes[1h])".into(),
+            ..Evaluate::default()
+        };
+        let series = sim.call(OWNER, request).await.series;
+        let discarded = Vec::from_iter(series.iter().map(|series| series.points[0].1));
+        assert_eq!(discarded, [0.0; TARGETS]);
     });
 }
 
@@ -64,16 +84,19 @@ fn check_reboot(interval: u64, seconds: u64, pause: u64) {
 
 async fn add_targets(sim: &Sim, interval: u64, seconds: u64) {
     sim.store().scrape_duration = Duration::from_secs(seconds);
+    sim.add_job("app", OWNER, job(interval)).await;
+    pass(5 * interval).await;
+}
+
+fn job(interval: u64) -> Value {
     let targets = Vec::from_iter((1..=TARGETS).map(|port| format!("10.0.1.1:{port}")));
-    let job = json!({
+    json!({
         "static_configs": [{"targets": targets}],
         "metrics_path": COUNTER_PATH,
         "interval": format!("{interval}s"),
         "timeout": format!("{}s", interval * 2 / 3),
         "nodes": "@all",
-    });
-    sim.add_job("app", ADMIN, job).await;
-    pass(5 * interval).await;
+    })
 }
 
 /// Stops a node cleanly, and returns how long that took in virtual time.
