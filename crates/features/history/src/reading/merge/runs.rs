@@ -422,14 +422,17 @@ impl Chosen {
         // example, a failed poll is ignored while another recorder polls successfully, and it takes 1.5 intervals
         // without a poll to be sure that the other recorder has stopped.
         let wide = interval + interval / 2;
+        let last = stretch.times[stretch.times.len() - 1];
+        let has_stopped = stretch.next.is_none_or(|next| next > last + wide);
         let near = self.periods.range(time - wide..).map(|(_, period)| period);
         let mut near = near.take_while(|(run, ..)| run.first <= time + wide);
         !near.any(|(run, finding, silent_until)| {
             // `lead` is for how long before the successful polls of `run` the failed polls of `stretch` are ignored.
-            // If the failures began more than `wide` before `run`, the target was probably down, so only the last
-            // half interval is ignored. Otherwise the failing poller was probably just cut off from the target, so
-            // all its failures before `run` are ignored.
-            let lead = if stretch.start < run.first - wide {
+            // If the failures began more than `wide` before `run`, or their poller has handed the target over, the
+            // target was probably down, so only the last half interval is ignored. Otherwise the failing poller was
+            // probably just cut off from the target, so all its failures before `run` are ignored.
+            let has_handed_over = has_stopped && last < run.first - interval / 2;
+            let lead = if stretch.start < run.first - wide || has_handed_over {
                 interval / 2
             } else {
                 wide
@@ -690,6 +693,12 @@ mod tests {
     fn former_poller_resumes_after_its_gap() {
         let up = ["0=1 10=1 50=1 60=1", "22=1 32=1 42=1 52=1"];
         check(&up, &up, "0=1 10=1 22=1 32=1 42=1 52=1 60=1");
+    }
+
+    #[test]
+    fn failure_of_the_last_poll_before_a_handover_counts() {
+        let up = ["0=1 10=1 20=0 60=1", "30=1 40=1 50=1"];
+        check(&up, &up, "0=1 10=1 20=0 30=1 40=1 50=1 60=1");
     }
 
     #[test]
