@@ -407,7 +407,7 @@ fn browser_test_is_never_ok() {
     };
 
     check(Verdict::Inconclusive, "limited_test", |path| {
-        paced_upload(path, 8)
+        paced_upload(path, 8);
     });
     check(Verdict::Problem, "loss", |path| paced_upload(path, 200));
     check(Verdict::Problem, "stalled_transfer", |path| {
