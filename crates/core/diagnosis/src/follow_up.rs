@@ -24,6 +24,14 @@ pub struct Paced {
     pub bits_per_second: f64,
 }
 
+/// Returns the most bits per second for the probes of the idle path. Faster ones would fill a slow
+/// link, and look like other traffic. Each probe is answered, so the slower direction decides.
+pub fn idle_rate(known: &Measurements) -> Option<f64> {
+    let capacities = Flow::both(known).map(|flow| flow.burst_capacity());
+    let shares = capacities.into_iter().flatten().map(|rate| 0.4 * rate);
+    shares.chain(known.cap_bits_per_second).reduce(f64::min)
+}
+
 /// Returns whether a black hole stalls TCP, and so hides whatever else is wrong.
 pub fn small_segments(known: &Measurements, direction: Direction) -> bool {
     let flow = Flow::new(known, direction);

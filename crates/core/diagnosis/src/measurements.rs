@@ -67,6 +67,11 @@ impl Leg {
     pub fn throughput(&self) -> Option<f64> {
         self.tcp.as_ref().map(|tcp| tcp.bits_per_second)
     }
+
+    /// Returns the overload, if enough of it was answered to show what the path does under load.
+    pub fn answered_overload(&self) -> Option<&UdpStream> {
+        self.overload.as_ref().filter(|it| !it.slices.is_empty())
+    }
 }
 
 /// The route in one direction.

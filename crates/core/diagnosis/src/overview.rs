@@ -85,7 +85,7 @@ pub(crate) fn rows(measurements: &Measurements, baseline: Option<&Baseline>) -> 
     });
     add("Round trip, idle", &|flow| flow.rtt().map(delay));
     add("Round trip, loaded", &|flow| {
-        if let Some(overload) = &flow.leg.overload {
+        if let Some(overload) = flow.leg.answered_overload() {
             return Some(delay(flow.rtt()? + overload.peak_queueing()));
         }
         let transfer = flow.leg.loaded.as_ref().or(flow.leg.tcp.as_ref())?;

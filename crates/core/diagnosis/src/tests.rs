@@ -295,6 +295,33 @@ fn verdict_follows_the_transfer_where_udp_is_treated_differently() {
 }
 
 #[test]
+fn udp_that_stops_during_the_test_is_reported_once() {
+    let report = diagnose(|path| {
+        path.latency = Some(Probes {
+            rtt: Delay::from_samples(vec![0.02]),
+            ..Probes::default()
+        });
+        path.forward.overload = Some(stream::UdpStream::default());
+        path.reverse.overload = Some(stream::UdpStream::default());
+    });
+
+    assert_eq!(report.verdict, Verdict::Problem);
+    let rules = Vec::from_iter(report.findings.iter().map(|it| it.rule.as_str()));
+    assert_eq!(rules, ["udp_only"]);
+    let has_row = |label: &str| report.overview.iter().any(|row| row.label == label);
+    assert!(has_row("Round trip, idle") && !has_row("Round trip, loaded"));
+}
+
+#[test]
+fn idle_probes_do_not_fill_the_slower_direction() {
+    let mut path = diagnose(|_| {}).measurements;
+    for (leg, capacity) in [(&mut path.forward, 30e6), (&mut path.reverse, 400e3)] {
+        leg.route.get_or_insert_default().capacity_bits_per_second = Some(capacity);
+    }
+    assert!(follow_up::idle_rate(&path).is_some_and(|rate| rate < 200e3));
+}
+
+#[test]
 fn gap_that_no_finding_explains_is_never_ok() {
     let report = |rate, is_host_faulty| {
         let mut path = diagnose(|_| {}).measurements;

@@ -290,7 +290,8 @@ impl Test {
             return false;
         }
         let known = &self.measurements(None);
-        let has_overload = |direction| self.ends[sender(direction)].leg.overload.is_some();
+        let leg = |direction| &self.ends[sender(direction)].leg;
+        let has_overload = |direction| leg(direction).answered_overload().is_some();
         match subtest {
             SubTest::SmallSegments(direction) => follow_up::small_segments(known, direction),
             SubTest::Overload(direction) => follow_up::overload(known, direction).is_some(),
@@ -336,7 +337,10 @@ impl Test {
                         seen.map(Option::flatten);
                 }
             }
-            SubTest::Idle => self.latency = self.step(A, Action::Latency, duration, cap).await?,
+            SubTest::Idle => {
+                let rate = follow_up::idle_rate(&known);
+                self.latency = self.step(A, Action::Latency, duration, rate).await?;
+            }
             SubTest::SmallSegments(direction) => {
                 let end = sender(direction);
                 self.ends[end].leg.small_segments =

@@ -172,6 +172,9 @@ impl Tester {
                 } else {
                     LIGHT_INTERVAL
                 };
+                let bits = f64::from(*PACKET_BYTES.start()) * 8.0;
+                let paced = load.bits_per_second.map_or(0.0, |rate| bits / rate);
+                let interval = interval.max(Duration::from_secs_f64(paced));
                 let pattern = Pattern {
                     stateful,
                     ..Pattern::light(load.duration, interval)

@@ -2,14 +2,47 @@
 
 use crate::flow::Flow;
 use crate::model::TCP_HEADER_BYTES;
-use crate::{Domain, Finding, Severity};
+use crate::{Direction, Domain, Finding, Leg, Severity};
 use peermon_model::units::percent;
 
 const ADVICE: &str = "TCP transfers are not affected. If programs need UDP on this path, check the \
                       firewalls and traffic classes along the route.";
+/// With a longer round trip in seconds, a stream can end before its first reply arrives.
+const ROUND_TRIP_MAX: f64 = 0.5;
+/// The IP size that the probes of [`Leg::udp`] stay within.
+const UDP_PROBE_BYTES_MAX: u32 = 1280;
 
 pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
-    size_limit(flow).or_else(|| loss(flow))
+    cut_off(flow)
+        .or_else(|| size_limit(flow))
+        .or_else(|| loss(flow))
+}
+
+/// A firewall's flood protection lets the first probes pass, and then drops all of them.
+fn cut_off(flow: &Flow<'_>) -> Option<Finding> {
+    let has_silent_stream = |leg: &Leg| {
+        let streams = [&leg.overload, &leg.large_packets, &leg.small_packets];
+        // Unlike the streams, the probes of `udp` are not fitted to the path's MTU.
+        let fits = leg.route.as_ref().and_then(|route| route.mtu) >= Some(UDP_PROBE_BYTES_MAX);
+        streams.into_iter().flatten().any(|stream| stream.sent == 0)
+            || (fits && leg.udp.as_ref().is_some_and(|probes| probes.received == 0))
+    };
+    let is_cut_off = flow.direction == Direction::Forward
+        && flow.all.latency.as_ref()?.rtt.as_ref()?.p95_seconds < ROUND_TRIP_MAX
+        && [flow.leg, flow.opposite].into_iter().any(has_silent_stream);
+    if !is_cut_off {
+        return None;
+    }
+
+    let (a, b) = (&flow.all.a.name, &flow.all.b.name);
+    let summary = format!("UDP stopped passing between {a} and {b} during the test.");
+    let finding = flow.finding(Domain::Network, summary).undirected();
+    Some(
+        finding
+            .evidence("The first probes were answered, but no packet of a later stream was.")
+            .evidence("The path's capacity, its queue and light loss may have gone unmeasured.")
+            .advice("Look for a firewall with protection against UDP floods on the route."),
+    )
 }
 
 fn size_limit(flow: &Flow<'_>) -> Option<Finding> {
