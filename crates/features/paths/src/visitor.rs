@@ -68,7 +68,7 @@ impl FromStr for TicketUrl {
         let ticket = parameters.find_map(|parameter| parameter.strip_prefix("ticket="));
         Ok(TicketUrl {
             authority: authority.into(),
-            ticket: ticket.unwrap_or_default().into(),
+            ticket: ticket.unwrap_or_default().trim_end_matches('/').into(),
         })
     }
 }
@@ -155,7 +155,7 @@ async fn connect(addresses: &[SocketAddr]) -> Result<(SocketAddr, TcpStream), Er
         ..Options::default()
     };
     let mut failure =
-        Error::BadRequest("the node has no address of that IP version; leave out -4 or -6".into());
+        Error::BadRequest("the URL has no address of that IP version; leave out -4 or -6".into());
 
     // The second round is for a path that loses many packets.
     for &address in addresses.iter().chain(addresses) {
@@ -164,7 +164,8 @@ async fn connect(addresses: &[SocketAddr]) -> Result<(SocketAddr, TcpStream), Er
             Err(error) => error,
         };
         let advice = if error.kind() == io::ErrorKind::ConnectionRefused {
-            "the ticket is probably used or expired, so ask for a new one".into()
+            "check the address and the port, or ask for a new ticket if this one is used or expired"
+                .into()
         } else {
             format!("check that firewalls allow TCP port {}", address.port())
         };
@@ -426,6 +427,7 @@ mod tests {
                 "http://[fd00::1]:80?x=1&ticket=ab\n",
                 Some(("[fd00::1]:80", "ab")),
             ),
+            ("http://node1:80/?ticket=ab/", Some(("node1:80", "ab"))),
             ("http://node1:19814/", Some(("node1:19814", ""))),
             ("http://[fd00::1]/?ticket=ab", None),
             ("http://node1/?ticket=ab", None),

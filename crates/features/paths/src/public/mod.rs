@@ -38,6 +38,7 @@ const CONNECTIONS_MAX: usize = 64;
 const QUEUE_MAX: usize = 2 * STREAMS_MAX as usize;
 /// How often an open port checks whether it is still needed.
 const RECHECK: Duration = Duration::from_secs(5);
+const BUSY: &str = "the node is busy with another path test; try again in half a minute";
 
 pub(crate) fn start(local: &Arc<Local>, store: &Arc<Store>) {
     let server = Arc::new(Server {
@@ -226,12 +227,16 @@ impl Server {
             tracing::debug!(visitor = %request.peer, "refusing a ticket for a path test");
             self.local.cx.count("path.refused.not_allowed", 1);
             Err(Error::Forbidden(
-                "the ticket is invalid, used or expired; ask for a new one".into(),
+                "the ticket is invalid, used or expired; check that the URL is complete, or ask for a new one".into(),
             ))
         };
         check(self.state.lock().tickets.get(ticket).copied())?;
         let options = read_options()?;
-        let slot = self.local.reserve().await?;
+        // A visitor may have asked that its output does not name the node.
+        let slot = self.local.reserve().await.map_err(|error| match error {
+            Error::Conflict(_) => Error::Conflict(BUSY.into()),
+            other => other,
+        })?;
 
         let mut state = self.state.lock();
         check(state.tickets.remove(ticket))?;

@@ -20,6 +20,28 @@ pub(super) struct ReportArgs {
 }
 
 impl ReportArgs {
+    /// Fails if the HTML report cannot be written. A visitor could not repeat the test afterwards.
+    pub(super) fn check_file(&self) -> Result<(), Failure> {
+        let Some(file) = &self.html else {
+            return Ok(());
+        };
+        let is_new = file.symlink_metadata().is_err();
+        let opened = std::fs::File::options()
+            .append(true)
+            .create(true)
+            .open(file);
+        if let Err(error) = opened {
+            let file = file.display();
+            return Err(Failure::new(format!(
+                "cannot write {file}: {error}; choose another file for --html"
+            )));
+        }
+        if is_new {
+            std::fs::remove_file(file).ok();
+        }
+        Ok(())
+    }
+
     pub(super) fn print(
         &self,
         report: Report,

@@ -67,6 +67,7 @@ pub(super) fn run(
         disk: args.disk,
     };
 
+    args.report.check_file()?;
     let mut progress = Progress::new(true);
     let mut show_progress = |done, total, step: &str| {
         let text = sanitise(&format!("done; testing {step}"));
@@ -82,7 +83,7 @@ pub(super) fn run(
         }
         (false, Some(_)) => ask_daemon(&request, connection, &mut show_progress),
         _ => Err(Failure::new(
-            "give two hosts, as in `peermon path node1 node2`, or only the URL of a ticket",
+            "give two hosts, as in `peermon path node1 node2`, or only the URL of a ticket, which starts with http://",
         )),
     };
     progress.hide(output)?;

@@ -4,6 +4,9 @@ use crate::output::{Output, seconds};
 use peermon_api::{Connection, ConnectionExt};
 use peermon_paths::api::CreatePathTicket;
 
+/// How a ticket's URL shows the default port.
+const USUAL_PORT: &str = ":19814/";
+
 /// Let a host outside the cluster run one test against this node
 ///
 /// Prints a URL for `peermon path URL`, a browser or peermon-path. That host must reach this node
@@ -32,8 +35,16 @@ pub(super) fn run(
     }
     output.line(&ticket.url)?;
     output.hint(&format!(
-        "This allows one test within {}. On Linux, run `peermon path 'URL'` with it, which needs no \
-         root or daemon. A browser or peermon-path runs a more limited test.",
+        "This allows one test within {}, or until this daemon restarts. On Linux, run \
+         `peermon path 'URL'` with it, which needs no root or daemon. A browser or peermon-path \
+         runs a more limited test.",
         seconds(args.ttl.into())
-    ))
+    ))?;
+    if !ticket.url.contains(USUAL_PORT) {
+        output.hint(
+            "The URL does not have the usual port 19814, because that is in use or \
+             path.public_listen is set. Firewalls must allow TCP and UDP to the URL's port.",
+        )?;
+    }
+    Ok(())
 }
