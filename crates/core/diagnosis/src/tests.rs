@@ -313,6 +313,22 @@ fn udp_that_stops_during_the_test_is_reported_once() {
 }
 
 #[test]
+fn udp_that_stops_before_the_idle_probes_is_reported() {
+    let report = diagnose(|path| {
+        for leg in [&mut path.forward, &mut path.reverse] {
+            leg.route.get_or_insert_default().reachable = true;
+        }
+        path.latency = Some(Probes {
+            sent: 1000,
+            ..Probes::default()
+        });
+    });
+
+    let rules = Vec::from_iter(report.findings.iter().map(|it| it.rule.as_str()));
+    assert_eq!(rules, ["udp_only"]);
+}
+
+#[test]
 fn idle_probes_do_not_fill_the_slower_direction() {
     let mut path = diagnose(|_| {}).measurements;
     for (leg, capacity) in [(&mut path.forward, 30e6), (&mut path.reverse, 400e3)] {

@@ -27,10 +27,15 @@ fn cut_off(flow: &Flow<'_>) -> Option<Finding> {
         streams.into_iter().flatten().any(|stream| stream.sent == 0)
             || (fits && leg.udp.as_ref().is_some_and(|probes| probes.received == 0))
     };
-    let is_cut_off = flow.direction == Direction::Forward
-        && flow.all.latency.as_ref()?.rtt.as_ref()?.p95_seconds < ROUND_TRIP_MAX
-        && [flow.leg, flow.opposite].into_iter().any(has_silent_stream);
-    if !is_cut_off {
+    let was_reached = |leg: &Leg| leg.route.as_ref().is_some_and(|route| route.reachable);
+    let legs = [flow.leg, flow.opposite];
+    let idle = flow.all.latency.as_ref()?;
+    let is_cut_off = match &idle.rtt {
+        Some(rtt) => rtt.p95_seconds < ROUND_TRIP_MAX && legs.into_iter().any(has_silent_stream),
+        // The idle probes follow those of the routes.
+        None => idle.sent > 0 && legs.into_iter().all(was_reached),
+    };
+    if !is_cut_off || flow.direction != Direction::Forward {
         return None;
     }
 
