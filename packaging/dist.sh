@@ -64,8 +64,14 @@ install_tools
 
 # The host's binary is always built, because it generates the manual pages and completions.
 binary() { echo "$CARGO_TARGET_DIR/$1-unknown-linux-gnu/dist/peermon"; }
-for arch in $(printf '%s\n' "$host" "$@" | sort -u); do
-    cargo zigbuild --profile dist --locked -p peermon --target "$arch-unknown-linux-gnu.$glibc"
+mapfile -t built < <(printf '%s\n' "$host" "$@" | sort -u)
+# Link-time optimisation uses one core. In a single call, Cargo runs it for all architectures at once.
+targets=()
+for arch in "${built[@]}"; do
+    targets+=(--target "$arch-unknown-linux-gnu.$glibc")
+done
+cargo zigbuild --profile dist --locked -p peermon "${targets[@]}"
+for arch in "${built[@]}"; do
     packaging/check-glibc.sh "$(binary "$arch")" "$glibc"
 done
 
