@@ -147,6 +147,8 @@ def start_slurm(lab):
         "ClusterName=bench", "SlurmctldHost=localhost", "AuthType=auth/none", "CredType=cred/none",
         f"StateSaveLocation={directory}/controller", f"SlurmdSpoolDir={directory}/spool-%n", "SlurmdPidFile=/run/slurmd-%n.pid",
         "ProctrackType=proctrack/linuxproc", "SelectType=select/cons_tres", "GresTypes=gpu", "SlurmdParameters=config_overrides",
+        # By default, a job that names no amount of memory gets all of its node's.
+        "SelectTypeParameters=CR_CPU",
         "AccountingStorageType=accounting_storage/slurmdbd", "AccountingStorageEnforce=associations",
         # Usage is counted every minute, which is as often as Slurm can.
         "PriorityType=priority/multifactor", "PriorityWeightFairshare=10000", "PriorityWeightAge=1000", "PriorityCalcPeriod=1",
@@ -197,6 +199,8 @@ def measure(lab, submit, options):
         if previous and event.kind == "start":
             pauses.append(event.time - previous.time)
         last[event.gpu] = event
+    if len(last) != len(NODES) * GPUS_PER_NODE:
+        raise RuntimeError(f"only these GPUs were used: {', '.join(last)}")
 
     starts = events("start")
     bob_starts = [event.time for event in starts if event.user == "bob"]
