@@ -1,7 +1,7 @@
 //! Finds the times for which a part has lost its samples at every resolution. All are in Unix milliseconds.
 
 use crate::coverage::{to_set, without};
-use crate::{Content, Log, PageInfo};
+use crate::{Content, Log, Number, PageInfo};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -49,7 +49,7 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
     /// Returns what the log has of the samples of a part.
     pub fn completeness(&self, part: &str) -> Completeness {
         let mut pages = Vec::from_iter(self.samples_of(part));
-        pages.sort_unstable_by_key(|info| (info.first, info.follows));
+        pages.sort_unstable_by_key(|info| recording_order(info));
 
         let mut end = None;
         let mut periods = Vec::new();
@@ -75,7 +75,7 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
         let deleted_until = |part: &String| {
             let oldest = self
                 .samples_of(part)
-                .min_by_key(|info| (info.first, info.follows))?;
+                .min_by_key(|info| recording_order(info))?;
             (oldest.follows > 0).then(|| oldest.follows.min(oldest.last))
         };
         self.parts().filter_map(deleted_until).max()
@@ -91,6 +91,11 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
             .map(|(_, info)| info)
             .filter(|info| info.content == Content::Samples && info.first <= info.last)
     }
+}
+
+/// The times of the samples do not give this order, because a slow scrape has the time at which it began.
+fn recording_order(info: &PageInfo) -> (Option<Number>, i64) {
+    (info.numbers.first(), info.follows)
 }
 
 /// Returns whether a loss of these times is long enough to count.
@@ -152,6 +157,15 @@ mod tests {
         check(&of(&[[5, 6, 10], [0, 30, 35]]), &[(START, 5)]);
         check(&of(&[[0, 1, 5], [900, 10, 15], [15, 16, 20]]), &[]);
         check(&of(&[[900, 10, 15]]), &[(START, 10)]);
+    }
+
+    #[test]
+    fn late_sample_from_before_the_first_page_is_no_gap() {
+        for late in [[5, 3, 10], [5, 3, 4]] {
+            let log = log(&[[0, 4, 5], late]);
+            check(&log.completeness("others"), &[]);
+            assert_eq!(log.whole_since(), None);
+        }
     }
 
     #[test]
