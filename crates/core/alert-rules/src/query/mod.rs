@@ -169,10 +169,12 @@ impl EvaluateRule {
             .nodes
             .iter()
             .filter(|node| names.contains(node.record.name.as_str()));
+        // A series group whose windows have a gap must not switch to this node's own samples, even if it is quiet.
+        let may_end_queries = self.is_settling || (self.is_takeover && self.instances.is_some());
         let gaps_matter = self.is_active
             || self.may_have_alerts(result)
             || self.rule.is_recording()
-            || (self.is_takeover && self.instances.is_some());
+            || may_end_queries;
         // Even if gaps can affect no alert, search for them if a node that did not answer is still running. No other
         // node takes over that node's targets, so the rule must report that they go unchecked.
         if !gaps_matter && !nodes.clone().any(is_live) {
