@@ -250,11 +250,20 @@ impl<'a> Delivery<'a> {
         let allowed = self.scenario.message_delay_max() + LATE_MAX;
         let deadline = Deadline::new(allowed, 0, &self.undeliverable);
         let pageable = self.expected.condition.without(&self.muted.may);
+        let possible = self.expected.firing.may.widen(self.scenario.interval, 0);
         for span in pageable.without(&self.expected.unreadable).spans() {
             let due = deadline.due(span.start + 2 * self.expected.rule.hold);
+            // A daemon can see the condition, and also its end, before every reference server has.
+            let last_before = self.mentions.iter().rfind(|(time, _)| *time < span.start);
+            let is_paged_early = last_before.is_some_and(|(time, alert)| {
+                let has_both =
+                    |episode: &Range<u32>| episode.contains(time) && episode.contains(&span.start);
+                alert.is_firing && possible.spans().iter().any(has_both)
+            });
             let is_page =
                 |(time, alert): &Mention<'_>| alert.is_firing && (span.start..=due).contains(time);
-            let is_paged = promise.is_firing(due)
+            let is_paged = is_paged_early
+                || promise.is_firing(due)
                 || self.mentions.iter().any(is_page)
                 || promise.problems.overlaps(span.start..due + 1);
             if due < span.end && !is_paged {
