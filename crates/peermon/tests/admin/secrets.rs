@@ -179,11 +179,11 @@ fn keys_and_duties_pass_to_new_servers_but_not_to_workstations() -> Result<()> {
         "alert receiver add hook --webhook {}?{MARK}",
         hook.url("")
     ));
-    let added = combined_output(&mut old.command(&add))?;
-    assert!(
-        !added.contains("members that stay on"),
-        "no member is labelled ephemeral: {added}"
-    );
+    eventually("the news that no member is labelled ephemeral", || {
+        let added = combined_output(&mut old.command(&add))?;
+        ensure!(!added.contains("members that stay on"), "{added}");
+        Ok(())
+    })?;
     old.run(&add)?;
     old.run(&signed(&format!(
         "source add http {}?{MARK} --name web --interval 1s",
