@@ -21,6 +21,8 @@ const OPTIONS: &[(&str, &str)] = &[(
 const HOUR: Duration = Duration::from_hours(1);
 /// The series and alerts that each host replaces every hour.
 const UNITS: usize = 30;
+/// The entries that the audit log keeps.
+const AUDIT_ENTRIES: usize = 1000;
 /// The growth that chance can explain, in percent.
 const GROWTH_MAX: usize = 5;
 
@@ -65,6 +67,19 @@ async fn set_up(sim: &Sim) {
         "new-target": {"when": "max_over_time(scrapes[5m]) < 20", "for": "2m"},
     });
     sim.apply(json!({"rules": rules})).await;
+
+    // At the rate of the test, the audit log would take the whole month to reach its limit.
+    // This takes 17 minutes, so no measurement coincides with the merge of pages on the hour.
+    for change in 0..AUDIT_ENTRIES {
+        set_targets(sim, change % 2).await;
+    }
+}
+
+/// Gives the job four targets, of which one is new in each `hour`.
+async fn set_targets(sim: &Sim, hour: usize) {
+    let targets = Vec::from_iter((1..=4).map(|port| format!("10.0.1.1:{}", hour + port)));
+    let job = json!({"static_configs": [{"targets": targets}], "metrics_path": COUNTER_PATH, "interval": "1m"});
+    sim.add_job("app", ADMIN, job).await;
 }
 
 /// Returns the mean of each measure over the hours of the day.
@@ -87,9 +102,7 @@ async fn run_day(sim: &Sim, day: usize) -> Measures {
 
 /// Replaces a target and the hosts' series, which raise alerts that end during a fault.
 async fn run_hour(sim: &Sim, hour: usize) {
-    let targets = Vec::from_iter((1..=4).map(|port| format!("10.0.1.1:{}", hour + port)));
-    let job = json!({"static_configs": [{"targets": targets}], "metrics_path": COUNTER_PATH, "interval": "1m"});
-    sim.add_job("app", ADMIN, job).await;
+    set_targets(sim, hour).await;
     for host in sim.hosts() {
         sim.host(host).units = UNITS * hour..UNITS * (hour + 1);
     }
