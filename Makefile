@@ -20,10 +20,14 @@ demo: web-if-possible ## Build and run a small cluster on loopback; stop it with
 	@$(CARGO) build --locked $(DEMO_TARGETS)
 	@exec "$(TARGET)/debug/peermon" demo
 
+HAS_NODE := command -v npm >/dev/null && node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)'
+NEEDS_NODE := it needs Node.js 26 or later with npm, from https://nodejs.org.
+
 .PHONY: web
 web: web/dist/index.html ## Build the web UI, which the binary embeds (needs Node.js)
 
 web/node_modules/.package-lock.json: web/package-lock.json
+	@$(HAS_NODE) || { echo "Cannot build the web UI: $(NEEDS_NODE)" >&2; exit 1; }
 	cd web && npm ci --no-progress
 	@touch $@
 
@@ -35,14 +39,12 @@ web-types: web/node_modules/.package-lock.json ## Regenerate the web UI's API ty
 	node web/api-types.mjs "$(or $(PEERMON),$(TARGET)/debug/peermon)"
 	cd web && npx tsc --noEmit
 
-# The web UI is optional. It is skipped if Node.js cannot be installed, or with WEB_UI=no.
-NODE_IS_NEW := process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)
+# The web UI is optional. It is skipped without Node.js, or with WEB_UI=no.
 .PHONY: web-if-possible
 web-if-possible:
-	@[ "$(WEB_UI)" = no ] || dev/xtask/deps.sh web
 	@if [ "$(WEB_UI)" = no ]; then :; \
-	elif command -v npm >/dev/null 2>&1 && node -e "$(NODE_IS_NEW)"; then $(MAKE) --no-print-directory web; \
-	else echo "Skipping the web UI: it needs Node.js 18 or newer with npm (Debian: apt-get install nodejs npm)." >&2; fi
+	elif $(HAS_NODE); then $(MAKE) --no-print-directory web; \
+	else echo "Skipping the web UI: $(NEEDS_NODE)" >&2; fi
 
 .PHONY: build
 build: web-if-possible ## Build target/release/peermon
@@ -148,7 +150,6 @@ fuzz: ## Fuzz each parser for DURATION (10) seconds; TARGETS="dns-query stamp"
 
 .PHONY: audit
 audit: ## Check the crates and the web UI's packages for advisories (needs internet access)
-	@dev/xtask/deps.sh web
 	dev/xtask/cargo-deny.sh --workspace --locked check advisories
 	cd web && npm audit --omit dev
 

@@ -1,6 +1,4 @@
-// Regenerates package-lock.json without funding URLs. Run it with `npm run lock`. Rollup is pinned
-// in package.json because `npm ci` rejects a lock file that lacks any of its platform builds, and
-// some registries do not carry all builds of later versions.
+// Regenerates package-lock.json without funding URLs. Run it with `npm run lock`.
 
 import { execSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";

@@ -20,7 +20,7 @@ jobs:
       # Another job could replace an artifact of the same name, but not one with the same ID.
       artifact: ${{ steps.upload.outputs.artifact-id }}
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -29,6 +29,10 @@ jobs:
       - name: Check that the tag is the version
         run: test "v$(cargo pkgid --locked -p peermon | sed 's/.*[#@]//')" = "$GITHUB_REF_NAME"
       - run: rustup target add aarch64-unknown-linux-gnu x86_64-pc-windows-gnu
+      - uses: actions/setup-node@8fccf151e3ba8038c300f83b40c8fd1e94f9c5ce # v7.2.0
+        with:
+          node-version: 26
+          package-manager-cache: false
       - run: make dist ARCHITECTURES="x86_64 aarch64"
         env:
           # The maintainer of the .deb. If these repository variables are not set, it has a placeholder.
@@ -48,18 +52,24 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - run: dev/xtask/deps.sh web
+      - uses: actions/setup-node@8fccf151e3ba8038c300f83b40c8fd1e94f9c5ce # v7.2.0
+        with:
+          node-version: 26
+          package-manager-cache: false
       - run: |
           mkdir bills
           cargo install --locked cargo-cyclonedx@0.5.10
           cargo cyclonedx --manifest-path crates/peermon/Cargo.toml --format json --target all
           cp crates/peermon/peermon.cdx.json bills/
-          (cd web && npm ci --ignore-scripts && npx --yes npm@10.9.11 sbom --sbom-format cyclonedx --omit dev >../bills/peermon-web.cdx.json)
+          cd web
+          npm ci
+          npm pkg set version="${GITHUB_REF_NAME#v}"
+          npm sbom --sbom-format cyclonedx --omit dev >../bills/peermon-web.cdx.json
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: bills

@@ -2,15 +2,14 @@
 # Installs missing Debian packages when run as root, and otherwise prints the command to run.
 #
 #   build        needed to compile; a missing package is an error
-#   web          `build` plus Node.js for the web UI
-#   dist         `web` plus the packaging tools
+#   dist         `build` plus the packaging tools
 #   test         programs that the tests run against
 #   long         `test` plus an emulator and its kernel, for `make test-release`
 #   bench        `test` plus the other programs that benchmarks compare with
 #   fuzz         `build` plus a C++ compiler for libFuzzer
 set -euo pipefail
 
-level=${1:?usage: dev/xtask/deps.sh build|web|dist|test|long|bench|fuzz}
+level=${1:?usage: dev/xtask/deps.sh build|dist|test|long|bench|fuzz}
 export PATH="$PATH:/usr/sbin:/sbin:$HOME/.cargo/bin"
 
 missing=()
@@ -40,13 +39,9 @@ if [ "$level" = dist ]; then
     need dpkg-deb dpkg
     need rpmbuild rpm
     need readelf binutils
-    need npm "npm ca-certificates"
     python3 -c "import ensurepip" >/dev/null 2>&1 || missing+=(python3-venv) # for Zig from PyPI
 fi
 required=${#missing[@]}
-if [ "$level" = web ]; then
-    need npm "npm ca-certificates"
-fi
 if [ "$level" = dist ] && [ "$(uname -m)" != aarch64 ]; then
     need aarch64-linux-gnu-objcopy binutils-aarch64-linux-gnu # strips the aarch64 binary
     need qemu-aarch64 qemu-user # tries the aarch64 package
@@ -124,7 +119,6 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = bench ]; then
     need flit flit # builds the Python client
     /usr/bin/python3 -c "import pip, psutil" >/dev/null 2>&1 || missing+=(python3-pip python3-psutil)
     need chromium chromium
-    need npm "npm ca-certificates" # builds the web UI
 fi
 if [ "$level" = long ]; then
     need prometheus-nginx-exporter prometheus-nginx-exporter
@@ -180,4 +174,4 @@ fi
 [ -n "$problem" ] || exit 0
 echo "$problem" >&2
 if [ "$required" -gt 0 ]; then exit 1; fi
-[ "$level" = web ] || echo "Tests that need these packages will be skipped, or fail under CI=true." >&2
+echo "Tests that need these packages will be skipped, or fail under CI=true." >&2

@@ -3,7 +3,7 @@
 import { fileURLToPath } from "node:url";
 import { build } from "vite";
 
-/** Node.js 18 cannot import TypeScript directly. */
+/** Bundles a module first, because Node.js resolves neither JSX nor imports without an extension. */
 export async function load(path) {
   const entry = fileURLToPath(new URL(path, import.meta.url));
   const options = { write: false, minify: false, lib: { entry, formats: ["es"] } };

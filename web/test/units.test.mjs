@@ -1,15 +1,9 @@
 // Checks src/units.ts against the cases shared with the Rust code.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import test from "node:test";
-import { transformWithEsbuild } from "vite";
-
-const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8");
-const cases = JSON.parse(read("../../testdata/units.json"));
-// Node.js 18 cannot import TypeScript directly.
-const { code } = await transformWithEsbuild(read("../src/units.ts"), "units.ts");
-const units = await import(`data:text/javascript,${encodeURIComponent(code)}`);
+import cases from "../../testdata/units.json" with { type: "json" };
+import * as units from "../src/units.ts";
 
 test("formats every unit", () => {
   for (const [unit, value, text] of cases.format) assert.equal(units.inUnit(value, unit), text);

@@ -15,7 +15,7 @@ fn missing_prerequisite(web: &Path) -> Option<&'static str> {
         return Some("the web UI is not embedded: run `make web` and rebuild");
     }
     if find_program("node").is_err() || !web.join("node_modules/playwright-core").is_dir() {
-        return Some("Node.js 18+ or the npm packages are missing: run `make web`");
+        return Some("Node.js or the npm packages are missing: run `make web`");
     }
     if std::env::var_os("CHROMIUM").is_none() && !BROWSERS.iter().any(|b| find_program(b).is_ok()) {
         return Some("Chromium not found: apt-get install chromium, or set CHROMIUM");
