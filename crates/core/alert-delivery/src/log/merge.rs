@@ -155,6 +155,10 @@ impl Log {
         &mut self,
         revoked: &BTreeSet<NodeId>,
     ) -> Option<(Arc<Alert>, usize)> {
+        if revoked.is_empty() {
+            return None;
+        }
+
         let me = self.me;
         let author = |episode: &Episode, via: &[NodeId]| {
             let relays = via.iter().filter(|_| episode.is_hearsay());
