@@ -12,7 +12,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 glibc=2.28
-tools=(ziglang==0.17.1 cargo-zigbuild==0.24.1)
+tools=(ziglang==0.17.1 cargo-zigbuild==0.25.1)
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 host=$(uname -m)
 # Otherwise Cargo would put the build scripts of the `dist` profile in target/dist, among the packages.

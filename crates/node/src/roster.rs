@@ -238,7 +238,7 @@ impl Roster {
             let gone_for = member.gone_for.map(|_| member.downtime(now));
             (member.signed.bytes.clone(), gone_for, member.is_recorded)
         });
-        postcard::to_stdvec(&Stored::V1(members.collect())).expect("all lengths are known")
+        postcard::to_vec(&Stored::V1(members.collect())).expect("all lengths are known")
     }
 
     fn observe(&mut self, node: &Node, snapshot: &Snapshot) {

@@ -104,7 +104,7 @@ impl Runner {
         for step in steps {
             step.await?;
         }
-        trace::note(postcard::to_stdvec(&*self.site.record.lock())?);
+        trace::note(postcard::to_vec(&*self.site.record.lock())?);
         Ok(())
     }
 

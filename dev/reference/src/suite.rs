@@ -205,7 +205,7 @@ impl Case {
         if let Some(outcome) = outcome {
             std::fs::write(
                 kept.join("records"),
-                postcard::to_stdvec(&(&self.name, outcome))?,
+                postcard::to_vec(&(&self.name, outcome))?,
             )?;
         }
         for entry in std::fs::read_dir(files)? {

@@ -1,7 +1,7 @@
 //! Random choices that depend only on a seed.
 
 use rand_xoshiro::Xoshiro256PlusPlus;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use std::ops::RangeInclusive;
 
 /// A generator whose results are the same on every machine.

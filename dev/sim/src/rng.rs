@@ -1,5 +1,5 @@
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 /// The simulator's deterministic random number generator (SplitMix64).
 #[derive(Clone, Debug)]

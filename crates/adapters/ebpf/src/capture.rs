@@ -132,7 +132,7 @@ impl Capture {
 
         let btf = Btf::from_sys_fs().map_err(|e| LoadError::NoBtf(error_chain(&e)))?;
         let mut bpf = EbpfLoader::new()
-            .btf(Some(&btf))
+            .btf(&btf)
             .load(OBJECT)
             .map_err(|e| load_error(&e))?;
 
@@ -212,7 +212,7 @@ impl Capture {
         let closed_epoch = self.epoch;
         self.epoch += 1;
         self.epoch_map
-            .set(0, self.epoch, 0)
+            .set(0, &self.epoch, 0)
             .map_err(|e| read_error("epoch", &e))?;
 
         for state in &mut self.states {

@@ -65,7 +65,7 @@ impl Module {
         check_calls(&object)?;
 
         let btf = Btf::from_sys_fs().map_err(|e| LoadError::NoBtf(error_chain(&e)))?;
-        let bpf = EbpfLoader::new().btf(Some(&btf)).load(bytes);
+        let bpf = EbpfLoader::new().btf(&btf).load(bytes);
         let mut module = Module(bpf.map_err(|e| load_error(&e))?);
         module.set_params(params)?;
 
@@ -148,7 +148,7 @@ fn check_maps(object: &aya_obj::Object) -> Result<(), LoadError> {
         return Err(invalid(problem));
     }
 
-    let cpus = aya::util::nr_cpus().unwrap_or(1) as u64;
+    let cpus = aya::util::nr_cpus().map_or(1, |count| u64::from(count.get()));
     let mut bytes = 0_u64;
     for (name, map) in &object.maps {
         let copies = match map.map_type().try_into() {

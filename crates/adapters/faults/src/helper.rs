@@ -13,7 +13,6 @@ use rustix::event::{PollFd, PollFlags, poll};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
@@ -47,7 +46,7 @@ pub struct LogReport {
 /// # Errors
 ///
 /// Returns only if a report cannot be written, or the kernel log fails after it was opened.
-pub fn run(root: &Root) -> io::Result<Infallible> {
+pub fn run(root: &Root) -> io::Result<!> {
     let (sender, failures) = std::sync::mpsc::channel();
     for task in [report_log, report_drives] {
         let root = root.clone();

@@ -293,13 +293,13 @@ impl Verifier {
         let Ok(leaf) = CertificateInner::<Raw>::from_der(leaf) else {
             return false;
         };
-        let fields = &leaf.tbs_certificate;
+        let fields = leaf.tbs_certificate();
         let message = fields.to_der().unwrap_or_default();
         let mut issuers = self.named.iter().filter_map(|der| parse(der));
-        fields.version == Version::V1
+        fields.version() == Version::V1
             && issuers.any(|issuer| {
-                let signature = leaf.signature.raw_bytes();
-                issuer.subject == fields.issuer
+                let signature = leaf.signature().raw_bytes();
+                issuer.subject() == fields.issuer()
                     && has_signed(&issuer, self.algorithms.all, &message, signature)
             })
     }
@@ -314,7 +314,7 @@ impl Verifier {
         // A self-signed certificate usually claims to be an authority, which rustls refuses.
         if self.is_named(leaf) || (self.rules != Rules::Prometheus && self.is_old_and_trusted(leaf))
         {
-            let start = parse(leaf).map(|leaf| unix_seconds(leaf.validity.not_before));
+            let start = parse(leaf).map(|leaf| unix_seconds(leaf.validity().not_before));
             return match start > Some(now.as_secs().cast_signed()) {
                 true => Err(CertificateError::NotValidYet.into()),
                 false => Ok(()),
@@ -359,7 +359,7 @@ impl Verifier {
 
         // A file can have both the old and the renewed certificate of an authority.
         let issuers = chain.iter().filter_map(|certificate| {
-            let matching = named.iter().filter(|n| n.subject == certificate.issuer);
+            let matching = named.iter().filter(|n| n.subject() == certificate.issuer());
             matching.map(expiry).max()
         });
         chain.iter().map(expiry).chain(issuers).min()
@@ -373,7 +373,7 @@ fn has_signed(
     message: &[u8],
     signature: &[u8],
 ) -> bool {
-    let key = &signer.subject_public_key_info;
+    let key = signer.subject_public_key_info();
     let key_type = key.algorithm.to_der().unwrap_or_default();
     algorithms.iter().any(|algorithm| {
         // rustls has the identifier without its tag and length.
@@ -389,12 +389,12 @@ fn has_only_common_name(der: &[u8], name: &ServerName<'_>) -> bool {
     let Some(certificate) = parse(der) else {
         return false;
     };
-    let mut extensions = certificate.extensions.iter().flatten();
+    let mut extensions = certificate.extensions().into_iter().flatten();
     if extensions.any(|extension| extension.extn_id == ID_CE_SUBJECT_ALT_NAME) {
         return false;
     }
 
-    let mut attributes = certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    let mut attributes = certificate.subject().iter();
     attributes
         .find(|attribute| attribute.oid == COMMON_NAME)
         .is_some_and(|common| {
@@ -407,7 +407,7 @@ fn has_only_common_name(der: &[u8], name: &ServerName<'_>) -> bool {
 
 /// Returns the end of a certificate's validity, in Unix seconds.
 fn expiry(certificate: &Certificate) -> i64 {
-    unix_seconds(certificate.validity.not_after)
+    unix_seconds(certificate.validity().not_after)
 }
 
 fn unix_seconds(time: Time) -> i64 {
@@ -415,5 +415,6 @@ fn unix_seconds(time: Time) -> i64 {
 }
 
 fn parse(der: &[u8]) -> Option<Certificate> {
-    Some(CertificateInner::from_der(der).ok()?.tbs_certificate)
+    let certificate = CertificateInner::from_der(der).ok()?;
+    Some(certificate.tbs_certificate().clone())
 }

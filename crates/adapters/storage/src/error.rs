@@ -48,8 +48,8 @@ pub enum ImportError {
     TooManyServers(usize),
 }
 
-impl From<postcard::Error> for Error {
-    fn from(_: postcard::Error) -> Error {
+impl<P, F> From<postcard::DeserializerError<P, F>> for Error {
+    fn from(_: postcard::DeserializerError<P, F>) -> Error {
         Error::Malformed
     }
 }

@@ -67,7 +67,7 @@ struct Entry {
     buffer: Buffer,
     throttle: Throttle,
     /// For each sample, the distance of its number from the head's first.
-    numbers: SmallVec<[u8; 24]>,
+    numbers: SmallVec<u8, 24>,
     /// The index of its part.
     part: u16,
     /// Whether its key has the author as the target.

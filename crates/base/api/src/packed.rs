@@ -18,7 +18,7 @@ pub fn serialize<T: Serialize, S: Serializer>(list: &[T], encoder: S) -> Result<
     if encoder.is_human_readable() {
         return list.serialize(encoder);
     }
-    let bytes = postcard::to_stdvec(list).map_err(ser::Error::custom)?;
+    let bytes = postcard::to_vec(list).map_err(ser::Error::custom)?;
     encoder.serialize_bytes(&bytes)
 }
 
@@ -46,7 +46,7 @@ impl<T: DeserializeOwned> Visitor<'_> for Packed<T> {
     }
 
     fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Vec<T>, E> {
-        postcard::from_bytes(bytes).map_err(E::custom)
+        postcard::from_bytes(bytes).map_err(|error| E::custom(format!("malformed data: {error:?}")))
     }
 }
 
@@ -96,6 +96,6 @@ mod tests {
             reset_sum: 9.0,
         };
         let layout = (1_i64, 2_i64, [3.0_f64, 4.0, 5.0, 6.0, 7.0], 8_u64, 9.0_f64);
-        assert_eq!(postcard::to_stdvec(&bucket), postcard::to_stdvec(&layout));
+        assert_eq!(postcard::to_vec(&bucket), postcard::to_vec(&layout));
     }
 }

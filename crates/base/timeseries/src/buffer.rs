@@ -48,7 +48,7 @@ impl Buffer {
             if !same_interval {
                 self.bytes[before] |= NEW_INTERVAL;
                 let change = interval.wrapping_sub(self.end.interval);
-                postcard::to_io(&change, &mut self.bytes).expect("a vector accepts all writes");
+                postcard::to_extend(&change, &mut self.bytes).expect("a vector accepts all writes");
             }
             self.bytes
                 .extend(&shifted.to_le_bytes()[..=last_byte as usize]);

@@ -100,7 +100,7 @@ pub fn append(buckets: &[Bucket], output: &mut Vec<u8>) {
             false => Layout::Rollups(encode_columns(buckets)),
         },
     };
-    postcard::to_io(&chunk, output).expect("a vector accepts all writes");
+    postcard::to_extend(&chunk, output).expect("a vector accepts all writes");
 }
 
 /// Returns the sum that a rollup has if its values change evenly. Such sums take no space.
@@ -177,7 +177,7 @@ pub fn decode_samples(bytes: &[u8]) -> Option<Vec<f64>> {
 
 /// Compresses a column of integers, such as times.
 pub fn encode_integers(values: &[i64]) -> Vec<u8> {
-    postcard::to_stdvec(&Integers::encode(values)).expect("columns are serialisable")
+    postcard::to_vec(&Integers::encode(values)).expect("columns are serialisable")
 }
 
 /// Returns the integers of a column, or `None` if it is malformed or has over a million.
@@ -191,7 +191,7 @@ fn find<'a>(columns: &'a [Column<'a>], number: u8) -> Option<&'a Column<'a>> {
 
 impl Column<'_> {
     fn new(number: u8, values: &impl Serialize) -> Column<'static> {
-        let data = postcard::to_stdvec(values).expect("columns are serialisable");
+        let data = postcard::to_vec(values).expect("columns are serialisable");
         Column {
             number,
             data: data.into(),
@@ -400,7 +400,7 @@ mod tests {
         columns.insert(0, Column::new(99, &"anything"));
 
         chunk.layout = Layout::Rollups(columns);
-        let changed = postcard::to_stdvec(&chunk).expect("a chunk");
+        let changed = postcard::to_vec(&chunk).expect("a chunk");
         assert_eq!(decoded(&buckets, &changed), Some(buckets));
     }
 

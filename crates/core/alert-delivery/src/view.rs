@@ -159,7 +159,7 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn silence_of(&self, episode: &Episode) -> Option<&'a Silence> {
-        let origin = Some(episode.id.origin).filter(|_| episode.kind != Kind::Member);
+        let origin = (episode.kind != Kind::Member).then_some(episode.id.origin);
         self.silence(
             &episode.alert,
             origin,

@@ -6,7 +6,7 @@ use peermon_api::query::ResultSeries;
 use peermon_model::{Facts, Timestamp, Value};
 use peermon_promql::{FixedBudget, Grid, MemoryStorage, Query, notation};
 use rand_xoshiro::Xoshiro256PlusPlus;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use std::ops::Range;
 
 const SEEDS: Range<u64> = 0..40;

@@ -1,6 +1,6 @@
 //! Deterministic random numbers, so that a run can be replayed from its seed.
 
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use rand_xoshiro::{SplitMix64, Xoshiro256PlusPlus};
 use std::time::Duration;
 

@@ -90,7 +90,7 @@ impl GpuSummary {
     pub fn encode(&self) -> Vec<u8> {
         let mut summary = self.clone();
         loop {
-            let bytes = postcard::to_stdvec(&summary).expect("maps have a known length");
+            let bytes = postcard::to_vec(&summary).expect("maps have a known length");
             if bytes.len() <= ENCODED_BYTES_MAX
                 || summary
                     .granted

@@ -70,7 +70,7 @@ impl GrantSummary {
     pub fn encode(&self) -> Vec<u8> {
         let mut summary = self.clone();
         loop {
-            let bytes = postcard::to_stdvec(&summary).expect("lists have a known length");
+            let bytes = postcard::to_vec(&summary).expect("lists have a known length");
             if bytes.len() <= ENCODED_BYTES_MAX || summary.users.pop().is_none() {
                 return bytes;
             }

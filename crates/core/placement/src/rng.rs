@@ -1,6 +1,6 @@
 use peermon_model::NodeId;
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 /// A SplitMix64 generator for breaking ties. It is not cryptographically secure.
 ///

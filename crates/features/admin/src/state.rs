@@ -217,7 +217,7 @@ impl State {
             initial_key: *self.replica.initial_key().secret(),
             entries: self.replica.missing_from(&Summary::default()),
         };
-        postcard::to_stdvec(&stored).expect("all lengths are known")
+        postcard::to_vec(&stored).expect("all lengths are known")
     }
 
     pub(crate) fn overlap(&self) -> Duration {

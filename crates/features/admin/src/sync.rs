@@ -317,7 +317,7 @@ async fn repair((replicator, puller): (Arc<Replicator>, Puller)) {
     let Admin { cx, store, agent } = &replicator.admin;
     let mut addresses = Attempts(BTreeMap::new());
     replicator.report(&cx.host.table());
-    for round in 1_u64.. {
+    for round in 1..=u64::MAX {
         sleep(REPAIR_INTERVAL).await;
         let table = cx.host.table();
         let own = store.state().replica.digest().map(u64::to_le_bytes);

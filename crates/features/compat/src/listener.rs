@@ -4,7 +4,6 @@ use crate::config::{Config, KEY};
 use peermon_model::{Instant, Snapshot, TokenBucket};
 use peermon_runtime::Context;
 use peermon_socket::TcpClient;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,16 +35,16 @@ pub(crate) async fn run(cx: Context, port: Port) {
     loop {
         cx.set_problem(port.option, None);
         tokio::select! {
-            never = listen(&cx, port) => match never {},
+            never = listen(&cx, port) => never,
             changed = changes.changed() => if changed.is_err() { return },
         }
     }
 }
 
-async fn listen(cx: &Context, port: Port) -> Infallible {
+async fn listen(cx: &Context, port: Port) -> ! {
     let config = Arc::new(cx.config::<Config>(KEY));
     let Some(address) = (port.address)(&config) else {
-        return std::future::pending().await;
+        std::future::pending().await
     };
 
     loop {
@@ -64,7 +63,7 @@ async fn accept(
     port: Port,
     address: SocketAddr,
     config: &Arc<Config>,
-) -> std::io::Result<Infallible> {
+) -> std::io::Result<!> {
     let listener = TcpListener::bind(address).await?;
     cx.set_problem(port.option, None);
     let clients = Arc::new(Semaphore::new(CLIENTS_MAX));

@@ -13,7 +13,6 @@ use peermon_api::Error;
 use peermon_diagnosis::Report;
 use peermon_diagnosis::follow_up::MTU_MIN;
 use serde_json::Value;
-use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
@@ -325,7 +324,7 @@ impl End {
     }
 
     /// Starts to answer the node's probes. The returned future keeps the way open for them.
-    fn reflect(&self) -> io::Result<impl Future<Output = Infallible>> {
+    fn reflect(&self) -> io::Result<impl Future<Output = !>> {
         let node = self.node;
         let socket = bind_udp((unspecified(node.ip()), 0).into())?;
         let is_node = move |source: SocketAddr, _: &[u8]| {

@@ -228,10 +228,8 @@ impl Responder {
             RecordType::TXT => {
                 let (nodes, _) = self.cache.nodes(now)?;
                 let up = nodes.entries.iter().filter(|r| r.is_up()).count();
-                Ok(Lookup::new(vec![txt(vec![
-                    format!("nodes={}", nodes.entries.len()),
-                    format!("up={up}"),
-                ])]))
+                let counts = [format!("nodes={}", nodes.entries.len()), format!("up={up}")];
+                Ok(Lookup::new(vec![RData::TXT(txt(&counts))]))
             }
             _ => Ok(Lookup::new(Vec::new())),
         }
@@ -519,11 +517,16 @@ fn node_txt(entry: &Entry, cache_age: Duration) -> RData {
     strings.extend(entry.load.map(|l| format!("load={l:.2}")));
     strings.extend(entry.threads.map(|t| format!("cpus={t}")));
     strings.extend(entry.mem_available.map(|m| format!("mem_available={m:.0}")));
-    txt(strings)
+    RData::TXT(txt(&strings))
 }
 
-fn txt(strings: Vec<String>) -> RData {
-    RData::TXT(TXT::new(strings))
+/// Builds a TXT record from a few strings. Each is cut to 255 bytes, the limit of RFC 1035.
+pub(crate) fn txt(strings: &[impl AsRef<str>]) -> TXT {
+    let parts = strings.iter().map(|string| {
+        let string = string.as_ref();
+        &string.as_bytes()[..string.floor_char_boundary(u8::MAX.into())]
+    });
+    TXT::try_new(parts).expect("a few short strings fit in a record")
 }
 
 #[cfg(test)]

@@ -7,15 +7,15 @@ use crate::layout::{Directory, Entry};
 use crate::tree::Tree;
 use crate::workers::Workers;
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, LockOwner, OpenAccMode, OpenFlags, PollEvents, PollFlags, PollNotifier, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyPoll,
-    ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner,
+    Mode, OpenAccMode, OpenFlags, Owner, PollEvents, PollNotifier, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyPoll, ReplyWrite, Request,
+    SecurityContext, SetAttr, WriteFlags,
 };
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 /// How long the kernel caches a name. Attributes are not cached, so that mtime is current.
 const NAME_TTL: Duration = Duration::from_secs(1);
@@ -139,7 +139,8 @@ impl State {
     /// The kernel's `default_permissions` would add a request to every open.
     fn may_write(&self, request: &Request, entry: &Entry) -> bool {
         let attributes = self.attributes(entry);
-        attributes.perm & 0o200 != 0 && [0, attributes.uid].contains(&request.uid())
+        let is_allowed = |uid| uid == 0 || uid == attributes.uid;
+        attributes.perm & 0o200 != 0 && request.uid().is_some_and(is_allowed)
     }
 
     fn reply_entry(&self, entry: Result<Option<Entry>>, reply: ReplyEntry) {
@@ -196,29 +197,21 @@ impl Filesystem for ClusterFs {
         &self,
         request: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        _: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
-        match (self.state.inodes.get(inode), mode.or(uid).or(gid)) {
-            (Some(entry), None) if self.state.may_write(request, &entry) => {
+        let changes_access = changes.mode.is_some() || changes.uid.or(changes.gid).is_some();
+        match self.state.inodes.get(inode) {
+            Some(entry) if !changes_access && self.state.may_write(request, &entry) => {
                 self.getattr(request, inode, None, reply);
             }
             _ => reply.error(Errno::EPERM),
         }
     }
 
-    fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let Some(entry) = self.state.inodes.get(inode) else {
             return reply.error(Errno::ENOENT);
         };
@@ -320,9 +313,8 @@ impl Filesystem for ClusterFs {
         _: &Request,
         _: INodeNo,
         handle: FileHandle,
-        notifier: PollNotifier,
         _: PollEvents,
-        _: PollFlags,
+        notifier: Option<PollNotifier>,
         reply: ReplyPoll,
     ) {
         let readable = PollEvents::POLLIN | PollEvents::POLLRDNORM;
@@ -331,7 +323,9 @@ impl Filesystem for ClusterFs {
         };
 
         // Register first, so that no change is missed.
-        waiter.condition.add_poller(handle.0, notifier);
+        if let Some(notifier) = notifier {
+            waiter.condition.add_poller(handle.0, notifier);
+        }
         reply.poll(match waiter.is_met() {
             Ok(true) => readable | PollEvents::POLLPRI,
             Ok(false) => PollEvents::empty(),
@@ -410,19 +404,22 @@ impl Filesystem for ClusterFs {
 
     fn create(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
-        _: i32,
+        _: Mode,
+        _: Mode,
+        _: OpenFlags,
+        _: bool,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let Some(entry @ Entry::Condition(node, name)) = &self.named_child(parent, name) else {
             return reply.error(Errno::EACCES);
         };
         let state = &self.state;
-        let created = state.tree.conditions.create(node, name, request.uid());
+        let created = state.tree.conditions.create(node, name, owner.uid);
         match created.and_then(|()| state.open(entry, Arc::default())) {
             Ok(handle) => {
                 state.inodes.remember(entry);
@@ -454,8 +451,10 @@ impl Filesystem for ClusterFs {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
+        _: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let Some(name) = self.channel_name(request, parent, name) else {

@@ -14,7 +14,6 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use parking_lot::Mutex;
 use peermon_api::{Caller, Dispatch, Error, Local, Reply, Role, Stream};
 use serde::Serialize;
-use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
@@ -179,9 +178,9 @@ impl Scope {
 type Job = Box<dyn FnOnce(&dyn Local) + Send>;
 
 impl FromRequestParts<()> for Scope {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(parts: &mut Parts, _: &()) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, _: &()) -> Result<Self, !> {
         Ok(parts
             .extensions
             .remove()

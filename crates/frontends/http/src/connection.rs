@@ -22,7 +22,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use peermon_model::Principal;
 use peermon_socket::{TcpClient, UnixClient};
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -203,7 +202,7 @@ async fn serve(
         Box::pin(async move {
             let response = handle_request(request.map(Body::new), transport, &acceptor, &slot);
             let response = response.await;
-            Ok::<_, Infallible>(response.map(|body| acceptor.unread.track(body, &slot)))
+            Ok::<_, !>(response.map(|body| acceptor.unread.track(body, &slot)))
         })
     });
 

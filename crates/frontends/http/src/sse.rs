@@ -8,7 +8,6 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use futures_util::{FutureExt, StreamExt, future, stream};
 use peermon_api::{Error, Route, Stream};
-use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
@@ -62,7 +61,7 @@ impl StreamPermit {
             ("content-type", "text/event-stream"),
             ("x-accel-buffering", "no"),
         ];
-        (headers, Body::from_stream(body.map(Ok::<_, Infallible>))).into_response()
+        (headers, Body::from_stream(body.map(Ok::<_, !>))).into_response()
     }
 
     fn with(mut self, semaphore: &Arc<Semaphore>, limit: usize) -> Result<StreamPermit, Error> {

@@ -16,8 +16,8 @@ fn token_works_on_every_node_until_it_is_revoked() {
 
         cluster.daemons[1].stop()?;
         cluster.daemons[0].stop()?;
-        for index in 0..2 {
-            cluster.daemons[index].restart()?;
+        for daemon in &mut cluster.daemons[..2] {
+            daemon.restart()?;
         }
         until("the daemons restart", || {
             Ok(cluster.check_converged().is_ok())

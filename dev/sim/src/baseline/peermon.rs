@@ -119,7 +119,7 @@ impl Protocol for PeerMon {
             self.senders.push(from);
         }
 
-        for bytes in payload.chunks_exact(ENTRY_BYTES) {
+        for bytes in payload.as_chunks::<ENTRY_BYTES>().0 {
             let word = |i: usize| {
                 u32::from_le_bytes(
                     bytes[4 * i..4 * i + 4]

@@ -23,8 +23,8 @@ fn both_sides_of_partition_keep_working_and_heal() {
                 .expect("the node is running")
                 .snapshot(world.local_time(i));
             let own_side = if a.contains(&i) { &a } else { &b };
-            for j in 0..n {
-                let entry = table.node(&world.hosts[j].id).expect("the entry exists");
+            for (j, host) in world.hosts.iter().enumerate() {
+                let entry = table.node(&host.id).expect("the entry exists");
                 if own_side.contains(&j) {
                     assert_eq!(entry.state, Alive, "{j} for {i}");
                     assert!(

@@ -71,7 +71,7 @@ impl std::fmt::Debug for Author {
 impl Header {
     /// Returns the signature followed by the encoded header.
     pub(crate) fn sign(&self, keys: &dyn Keys) -> Vec<u8> {
-        let encoded = postcard::to_stdvec(self).expect("headers are serialisable");
+        let encoded = postcard::to_vec(self).expect("headers are serialisable");
         [&keys.sign(&[CONTEXT, &encoded].concat())[..], &encoded].concat()
     }
 

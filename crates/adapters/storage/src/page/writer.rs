@@ -483,7 +483,7 @@ impl Timelines {
 }
 
 fn append(value: &impl serde::Serialize, output: &mut Vec<u8>) {
-    postcard::to_io(value, output).expect("a vector accepts all writes");
+    postcard::to_extend(value, output).expect("a vector accepts all writes");
 }
 
 /// Returns the encoded `table`, followed by `rest`.

@@ -39,7 +39,7 @@ impl Heap {
     #[cold]
     fn raise_peak(&self) {
         let raise = |peak: usize| Some(peak.max(self.allocated()));
-        self.peak.fetch_update(Relaxed, Relaxed, raise).ok();
+        self.peak.try_update(Relaxed, Relaxed, raise).ok();
     }
 
     /// Counts the end of an allocation.

@@ -51,7 +51,7 @@ impl Summary {
 
     /// Encodes the summary as the value of [`Extension::ALERTS`].
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("a summary has only numbers")
+        postcard::to_vec(self).expect("a summary has only numbers")
     }
 }
 

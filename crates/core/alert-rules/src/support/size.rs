@@ -50,5 +50,5 @@ pub fn text_size(texts: impl Iterator<Item = impl AsRef<str>>) -> usize {
 
 /// Returns the size of `value` in the postcard encoding, in bytes.
 pub fn encoded_size(value: &impl serde::Serialize) -> usize {
-    postcard::to_stdvec(value).map_or(usize::MAX, |bytes| bytes.len())
+    postcard::to_vec(value).map_or(usize::MAX, |bytes| bytes.len())
 }

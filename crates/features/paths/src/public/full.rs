@@ -22,7 +22,6 @@ use peermon_diagnosis::stamp::PACKET_SIZE;
 use peermon_diagnosis::{Endpoint, HostFacts, Report};
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -420,7 +419,7 @@ impl VisitorEnd {
         mut connections: mpsc::Receiver<Request>,
         count: usize,
         duration: Duration,
-    ) -> Infallible {
+    ) -> ! {
         // The sender starts once its last connection is open.
         let duration = duration + 2 * CONNECT_TIMEOUT;
         let mut receivers = JoinSet::new();

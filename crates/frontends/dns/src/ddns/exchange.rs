@@ -4,6 +4,7 @@
 //! truncation handling.
 
 use super::key::Key;
+use crate::responder::txt;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::tsig::TsigError;
 use hickory_proto::rr::rdata::{A, AAAA, TXT};
@@ -177,7 +178,7 @@ fn writer(text: &TXT) -> Option<&str> {
 }
 
 fn marker(id: &str) -> TXT {
-    TXT::new(vec![MARKER.into(), format!("keeper={id}")])
+    txt(&[MARKER, &format!("keeper={id}")])
 }
 
 /// A client that updates one name on its primary server.
@@ -616,7 +617,7 @@ pub(super) mod tests {
             .iter()
             .map(|a| a.parse().expect("an address"))
             .collect();
-        let foreign = TXT::new(vec!["v=spf1".into(), "-all".into()]);
+        let foreign = txt(&["v=spf1", "-all"]);
         RecordSet {
             addresses,
             ttl: 5,

@@ -144,7 +144,7 @@ impl Filesystem for NodeFs {
     }
 
     /// Fetches the file already, because many programs check only `open` for errors.
-    fn open(&self, request: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, request: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         let entry = self.tree.entry(inode);
         match entry.and_then(|entry| self.tree.read(request, &entry.path, Access::Lookup)) {
             Ok(text) => {
@@ -258,7 +258,8 @@ impl Filesystem for NodeFs {
 fn reader(request: &Request) -> Reader {
     Reader {
         thread: request.pid(),
-        uid: request.uid(),
+        // Only an idmapped mount, which this is not, has no user. No process has the ID -1.
+        uid: request.uid().unwrap_or(u32::MAX),
     }
 }
 

@@ -21,7 +21,7 @@ use peermon_api::{BestQuery, ConnectionExt, RankBy};
 use peermon_client::Client;
 use peermon_testbed::{Daemon, DaemonSpec, TestDir, eventually, wait_for};
 use rand_xoshiro::Xoshiro256PlusPlus;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::cmp::Reverse;
 use std::time::Duration;
 use task::Load;
@@ -190,7 +190,7 @@ fn run(options: &Options) -> Result<Table> {
 }
 
 /// Gives each machine a new load. The first get the highest, so that the longest jobs start first.
-fn deal_loads(machines: &mut [Machine], rng: &mut impl RngCore) -> Result<()> {
+fn deal_loads(machines: &mut [Machine], rng: &mut impl Rng) -> Result<()> {
     let levels = LOADS.iter().enumerate();
     let levels = Vec::from_iter(levels.flat_map(|(level, (count, _))| [level].repeat(*count)));
     let on_cpu = shuffled(levels.clone(), rng);
@@ -243,7 +243,7 @@ fn choose_best(
     Ok(chosen)
 }
 
-fn place_randomly(count: usize, rng: &mut impl RngCore) -> Vec<Placement> {
+fn place_randomly(count: usize, rng: &mut impl Rng) -> Vec<Placement> {
     let place = |_| shuffled((0..MACHINES).collect(), rng)[..count].to_vec();
     (0..RANDOM_PLACEMENTS).map(place).collect()
 }
@@ -325,11 +325,11 @@ fn ratio_row(
     std::iter::once(name.to_string()).chain(cells).collect()
 }
 
-fn below(limit: usize, rng: &mut impl RngCore) -> usize {
+fn below(limit: usize, rng: &mut impl Rng) -> usize {
     (rng.next_u64() % limit as u64) as usize
 }
 
-fn shuffled<T>(mut items: Vec<T>, rng: &mut impl RngCore) -> Vec<T> {
+fn shuffled<T>(mut items: Vec<T>, rng: &mut impl Rng) -> Vec<T> {
     items.sort_by_cached_key(|_| rng.next_u64());
     items
 }

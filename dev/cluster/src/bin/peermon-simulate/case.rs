@@ -117,7 +117,7 @@ impl Selection {
         }
         let outcome = worker::simulate(&case.scenario)?;
         std::fs::create_dir_all(directory)?;
-        std::fs::write(path, postcard::to_stdvec(&outcome)?)?;
+        std::fs::write(path, postcard::to_vec(&outcome)?)?;
         Ok(outcome)
     }
 }

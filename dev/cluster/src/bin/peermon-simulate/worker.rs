@@ -40,5 +40,5 @@ pub(crate) fn serve() -> Result<()> {
     let outcome = outcome.context(
         "virtual time has stopped: a task is in a loop, or a thread waits while it holds a lock",
     )??;
-    Ok(io::stdout().write_all(&postcard::to_stdvec(&outcome)?)?)
+    Ok(io::stdout().write_all(&postcard::to_vec(&outcome)?)?)
 }

@@ -85,5 +85,5 @@ fn encode_all(replica: &Replica) -> Vec<u8> {
 }
 
 fn encode(entries: &[SignedEntry]) -> Vec<u8> {
-    postcard::to_stdvec(entries).expect("all lengths are known")
+    postcard::to_vec(entries).expect("all lengths are known")
 }

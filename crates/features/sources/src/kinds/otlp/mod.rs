@@ -24,7 +24,6 @@ use parking_lot::Mutex;
 use peermon_otlp::{Encoding, ExportResponse, Status};
 use senders::Senders;
 use serde::Deserialize;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +105,7 @@ async fn respond(
     receiver: &Receiver,
     request: Request<Incoming>,
     peer: IpAddr,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     let env = &receiver.env;
     let content_type = request.headers().get(CONTENT_TYPE);
     let given = content_type.and_then(|value| Encoding::of(value.to_str().ok()?));

@@ -160,7 +160,7 @@ fn senders_stay_distinct_or_cause_a_warning() {
 async fn unfinished_requests_share_one_budget() {
     let budget = Semaphore::new(100);
     let sixty = || Bytes::from_static(&[0; 60]);
-    let frames = stream::iter([Ok::<_, Infallible>(Frame::data(sixty()))]);
+    let frames = stream::iter([Ok::<_, !>(Frame::data(sixty()))]);
     let stalled = StreamBody::new(frames.chain(stream::pending()));
     let mut stalled = Box::pin(receive(stalled, &budget));
     assert_eq!((&mut stalled).now_or_never(), None);

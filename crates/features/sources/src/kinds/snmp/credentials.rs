@@ -10,7 +10,6 @@ use async_snmp::{
 };
 use peermon_outbound::config::Credential;
 use serde::Deserialize;
-use std::convert::Infallible;
 
 /// The options that identify the sender of a message.
 #[derive(Default, Deserialize)]
@@ -179,5 +178,5 @@ pub(super) fn boots() -> u32 {
 
 fn des_salt() -> Result<DesSaltState, RunError> {
     let previous = PersistedDesSaltState::new(boots()).map_err(RunError::other)?;
-    DesSaltState::restart(previous, |_| Ok::<_, Infallible>(())).map_err(RunError::other)
+    DesSaltState::restart(previous, |_| Ok::<_, !>(())).map_err(RunError::other)
 }

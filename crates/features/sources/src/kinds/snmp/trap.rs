@@ -13,7 +13,6 @@ use async_snmp::{
 use async_trait::async_trait;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::IpAddr;
 
 pub(crate) const KIND: Kind = Kind {
@@ -143,7 +142,7 @@ fn engine(env: &Env) -> Result<AuthoritativeEngine, RunError> {
     let name = name.as_deref().unwrap_or("peermon").bytes().take(27);
     let id: Vec<u8> = [0x80, 0, 0, 0, 4].into_iter().chain(name).collect();
     PersistedAuthoritativeEngine::new(id, credentials::boots())
-        .and_then(|last| AuthoritativeEngine::restart(last, |_| Ok::<_, Infallible>(())))
+        .and_then(|last| AuthoritativeEngine::restart(last, |_| Ok::<_, !>(())))
         .map_err(RunError::other)
 }
 
