@@ -234,9 +234,9 @@ pub fn find_peermon() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("PEERMON") {
         return Ok(path.into());
     }
-    // Tests are one directory further down, in `deps`.
+    // Tests are further down, in `build/CRATE/HASH/out`.
     let program = std::env::current_exe()?;
-    let directories = program.ancestors().skip(1).take(2);
+    let directories = program.ancestors().skip(1).take(5);
     let mut candidates = directories.map(|directory| directory.join("peermon"));
     let found = candidates.find(|path| path.is_file());
     found.context("peermon not found: run `cargo build`, or set PEERMON")
