@@ -19,9 +19,11 @@ if (!peermon) {
   process.exit(2);
 }
 
-// Without descriptions, editing a doc comment in the Rust code does not change the output.
+// Without descriptions and defaults, editing those in the Rust code does not change the output.
+const isAnnotation = (key, value) =>
+  (key === "description" && typeof value === "string") || (key === "default" && !value?.type);
 const { paths, components } = JSON.parse(await fetchDocument(), (key, value) =>
-  key === "description" && typeof value === "string" ? undefined : value,
+  isAnnotation(key, value) ? undefined : value,
 );
 const json = (content) => content["application/json"]?.schema;
 const stream = (content) => content["text/event-stream"]?.["x-data-schema"];

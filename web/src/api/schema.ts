@@ -1,10 +1,13 @@
 // Generated from the OpenAPI document by `make web-types`. Do not edit.
 
-/**
- * @minItems 2
- * @maxItems 2
- */
-export type LiveRow = [{}, {}];
+export type LiveRow = [
+  {
+    [k: string]: unknown;
+  },
+  {
+    [k: string]: unknown;
+  },
+];
 
 export interface Responses {
   get: {
@@ -300,7 +303,7 @@ export interface Responses {
       unanswered: UnansweredNode[];
       users: UserAllocation[];
     };
-    "jobs/report": (JobUsage & {
+    "jobs/report": JobUsage & {
       advice: string;
       end: number;
       gpu_usage?: JobGpu[];
@@ -319,7 +322,7 @@ export interface Responses {
       state: "finished" | "failed" | "lost" | "cancelled" | "waiting" | "running";
       timeline: JobTimeline;
       user: string;
-    }) & {
+    } & {
       differences?: ComparisonFinding[];
       unanswered: UnansweredNode[];
       warnings: string[];
@@ -343,7 +346,7 @@ export interface Responses {
       invitation?: string | null;
       name: string;
       role: "root" | "admin" | "member" | "unadmitted" | "revoked";
-      state?: ("alive" | "suspect" | "down" | "stopped" | "stale" | "off") | null;
+      state?: "alive" | "suspect" | "down" | "stopped" | "stale" | "off" | null;
       synchronised?: boolean | null;
       this: boolean;
     }[];
@@ -383,7 +386,9 @@ export interface Responses {
     "nodes/{node}/health": HealthResponse;
     "nodes/{node}/processes": ProcessesResponse;
     "nodes/{node}/status": Status;
-    "openapi.json": {};
+    "openapi.json": {
+      [k: string]: unknown;
+    };
     paths: {
       tests: PathTestSummary[];
       warning?: string | null;
@@ -410,7 +415,9 @@ export interface Responses {
       baseline?: PathBaseline | null;
       findings: PathFinding[];
       id: string;
-      measurements: {};
+      measurements: {
+        [k: string]: unknown;
+      };
       overview: PathOverviewRow[];
       partial: boolean;
       summary: string;
@@ -456,7 +463,9 @@ export interface Responses {
       values: string[];
       warnings: string[];
     };
-    "query/prometheus": {};
+    "query/prometheus": {
+      [k: string]: unknown;
+    };
     select: {
       gap?: HistoryGap | null;
       series: SelectedSeries[];
@@ -686,9 +695,7 @@ export interface Responses {
       reason: string;
       since: number;
     }[];
-    "history/delete": {
-      [k: string]: unknown;
-    };
+    "history/delete": unknown;
     "history/import": {
       bytes: number;
       samples: number;
@@ -796,9 +803,7 @@ export interface Responses {
       };
       sha256: string;
     };
-    "paths/mesh/set": {
-      [k: string]: unknown;
-    };
+    "paths/mesh/set": unknown;
     "paths/ticket": {
       expires: number;
       url: string;
@@ -892,9 +897,7 @@ export interface Responses {
       };
       warnings: string[];
     };
-    "sources/remove": {
-      [k: string]: unknown;
-    };
+    "sources/remove": unknown;
     "tokens/create": TokenView & {
       token?: string | null;
     };
@@ -971,13 +974,13 @@ export interface Responses {
       | {
           report: PathReport;
         };
-    "services/watch": (ServiceRecord & {
+    "services/watch": ServiceRecord & {
       address: string;
       drained: boolean;
       load?: number | null;
       node: string;
       node_id: string;
-    }) & {
+    } & {
       event: "added" | "changed" | "removed";
       reason?: string | null;
     };
@@ -1019,20 +1022,18 @@ export interface Alert {
   state: "pending" | "firing" | "flapping" | "resolved";
   suppressed?: string | null;
   unit?:
-    | (
-        | "ratio"
-        | "bytes"
-        | "bytes/s"
-        | "bits/s"
-        | "seconds"
-        | "1/s"
-        | "count"
-        | "hertz"
-        | "celsius"
-        | "watts"
-        | "rpm"
-        | "none"
-      )
+    | "ratio"
+    | "bytes"
+    | "bytes/s"
+    | "bits/s"
+    | "seconds"
+    | "1/s"
+    | "count"
+    | "hertz"
+    | "celsius"
+    | "watts"
+    | "rpm"
+    | "none"
     | null;
   value?: number | null;
 }
@@ -1637,15 +1638,10 @@ export interface JobRequest {
   memory?: number;
 }
 export interface JobShare {
-  held: JobRequest1;
+  held: JobRequest;
   share: number;
   user: string;
   waiting: number;
-}
-export interface JobRequest1 {
-  cpus?: number;
-  gpus?: number;
-  memory?: number;
 }
 export interface UserAllocation {
   allocated_cpu_seconds: number;
@@ -1709,7 +1705,7 @@ export interface WatchSample {
     | "watts"
     | "rpm"
     | "none";
-  value: number | ("NaN" | "+Inf" | "-Inf" | "stale");
+  value: number | "NaN" | "+Inf" | "-Inf" | "stale";
 }
 export interface ModuleInstance {
   node: string;
@@ -1844,7 +1840,7 @@ export interface PathFinding {
   advice: string;
   command?: string | null;
   contact?: string | null;
-  direction?: ("forward" | "reverse") | null;
+  direction?: "forward" | "reverse" | null;
   domain: "host_a" | "network" | "host_b";
   evidence: string[];
   rule: string;
@@ -1867,12 +1863,12 @@ export interface IncompleteRecord {
   nodes: string[];
 }
 export interface ResultSeries {
-  bands?: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
-  kind?: ("gauge" | "counter") | null;
+  bands?: (number | "NaN" | "+Inf" | "-Inf" | "stale")[][];
+  kind?: "gauge" | "counter" | null;
   labels: {
     [k: string]: string;
   };
-  points: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
+  points: (number | "NaN" | "+Inf" | "-Inf" | "stale")[][];
   unit:
     | "ratio"
     | "bytes"
@@ -1919,7 +1915,7 @@ export interface SelectedSeries {
   };
   metric: string;
   node: string;
-  points: (number | ("NaN" | "+Inf" | "-Inf" | "stale"))[][];
+  points: (number | "NaN" | "+Inf" | "-Inf" | "stale")[][];
   unit:
     | "ratio"
     | "bytes"
@@ -2169,7 +2165,9 @@ export interface PathReport {
   baseline?: PathBaseline | null;
   findings: PathFinding[];
   id: string;
-  measurements: {};
+  measurements: {
+    [k: string]: unknown;
+  };
   overview: PathOverviewRow[];
   partial: boolean;
   summary: string;
