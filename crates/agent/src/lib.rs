@@ -42,7 +42,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod administration;
-mod allocator;
 mod budget;
 mod clock;
 mod collect;

@@ -76,7 +76,7 @@ fn is_caller(principal: &Principal) -> bool {
 pub(crate) fn measure_process(ledger: &Ledger, is_due: bool) {
     let process = ledger.process();
     if is_due || process.used > process.limit / 2 {
-        crate::allocator::trim();
+        peermon_platform::allocator::trim();
     }
     HEAP.set_resident(private_bytes().unwrap_or(0));
 }

@@ -58,7 +58,7 @@ impl Runtime {
     ) -> io::Result<Self> {
         if config.owns_process {
             raise_open_file_limit();
-            crate::allocator::configure();
+            peermon_platform::allocator::configure();
         }
         let run = config
             .owns_process
@@ -205,6 +205,7 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_p
     loop {
         shared.features.has_run.store(true, Ordering::Relaxed);
         if owns_process {
+            peermon_platform::allocator::handle_tick();
             let is_due = clock::now().since(trimmed) >= TRIM_INTERVAL;
             crate::memory::measure_process(&cx.memory, is_due);
             if is_due {

@@ -4,6 +4,7 @@
 //! and threads inherit the machine of the code that starts them. Timers are tokio's, whose clock the
 //! simulator pauses. See `docs/decisions/README.md`.
 
+pub mod allocator;
 pub mod clock;
 pub mod disk;
 mod executor;

@@ -110,6 +110,7 @@ impl Pool {
             while let Some(job) = pool.next_job() {
                 job();
             }
+            crate::allocator::handle_thread_end();
         })?;
         state.threads += 1;
         Ok(())

@@ -74,6 +74,9 @@ impl Task {
         let slot = slots.acquire(&self.caller).await;
         let budget = self.budget(deadline);
         self.evaluator.cx.count("query.assignments", 1);
+        if self.caller.client().is_some() {
+            peermon_platform::allocator::expect_burst();
+        }
 
         // If the result may be shared with other requests, subscribe to the bus to notice samples that make it
         // outdated. Subscribe before `catch_up` lets pending samples reach the store, so that no sample is missed:
