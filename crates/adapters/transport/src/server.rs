@@ -341,10 +341,20 @@ impl Server {
                 item = items.next() => item,
                 () = outgoing.cancelled() => return Ok(()),
             };
-            match item {
-                Some(item) => outgoing.send(frame::encode(item, sizes.response))?,
-                None => return outgoing.finish(Vec::new()),
+            let Some(item) = item else {
+                return outgoing.finish(Vec::new());
+            };
+
+            // Each write costs both nodes more than a small item does, so the items that are ready share one.
+            let mut frames = frame::encode(item, sizes.response);
+            while frames.len() < SEND_BUFFER_BYTES {
+                match items.next().now_or_never() {
+                    Some(Some(item)) => frames.extend(frame::encode(item, sizes.response)),
+                    Some(None) => return outgoing.finish(frames),
+                    None => break,
+                }
             }
+            outgoing.send(frames)?;
         }
     }
 
