@@ -270,7 +270,7 @@ fn dead_node_is_readable_until_5_seconds_before_its_death() -> Result<()> {
     wait_for_output(
         &survivor,
         "history",
-        "n3 did not answer (state: down), so its data was read from the copies on n1, n2",
+        "n3 did not answer (state: down), so its data was read from the copy on n1",
     )?;
 
     for line in [

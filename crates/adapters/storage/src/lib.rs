@@ -23,8 +23,8 @@ pub use error::{Error, ImportError};
 pub use import::{ImportSizer, ImportedPage, import_id, import_order};
 pub use page::{Author, Keys, decode_page};
 pub use read::{
-    EventFilter, EventPage, ExportCursor, IMPORT_MARGIN, Listing, ProcessList, RangeQuery,
-    SeriesData, SeriesFilter, StoredEvent, TierCursor, TierQuery, TieredSeries,
+    EventFilter, EventPage, ExportCursor, IMPORT_MARGIN, Listing, PagesRead, ProcessList,
+    RangeQuery, SeriesData, SeriesFilter, StoredEvent, TierCursor, TierQuery, TieredSeries,
 };
 pub use store::{
     Damage, Delivery, Forecast, LOCAL, Limits, LogSummary, PartContents, Shipment, Store,

@@ -334,7 +334,7 @@ async fn replicas_answer_once_for_a_dead_node() -> TestResult {
     let sum = range("sum(cpu.busy)", start, end, 20);
     let rate = range("rate(disk_total[30s])", start + 90, end - 90, 20);
     let polled = instant("port_up", None);
-    let found = eventually("both replicas", async || {
+    let found = eventually("the local replica", async || {
         fixture.cluster.partition(&[]);
         tokio::time::sleep(Duration::from_millis(1500)).await;
         fixture.publish(0, "switch", "port_up", [(ago(0, 1), 1.0)]);
@@ -343,7 +343,7 @@ async fn replicas_answer_once_for_a_dead_node() -> TestResult {
         fixture.compare(1, &rate).await.ok()?;
         fixture.compare(1, &polled).await.ok()?;
         let found = fixture.compare(1, &sum).await.ok()?;
-        (found.unanswered[0].covered_by == ["n1", "n2"]).then_some(found)
+        (found.unanswered[0].covered_by == ["n1"]).then_some(found)
     })
     .await;
     assert_eq!(unanswered(&found), ["n0"]);

@@ -5,6 +5,7 @@
 
 mod export;
 mod listing;
+mod pages_read;
 mod range;
 mod records;
 mod scan;
@@ -12,6 +13,7 @@ mod tiers;
 
 pub use export::ExportCursor;
 pub use listing::Listing;
+pub use pages_read::PagesRead;
 pub use range::{RangeQuery, SeriesData};
 pub use records::{EventFilter, EventPage, ProcessList, StoredEvent};
 pub(crate) use records::{EventSearch, nearest_list, records_of};

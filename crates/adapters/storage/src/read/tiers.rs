@@ -1,9 +1,9 @@
 //! Reads series as the tiers store them, with the width of each rollup and with end markers.
 
 use super::scan::{Hit, IMPORT_MARGIN, as_recorded};
-use super::{Scan, SeriesFilter, Snapshot};
+use super::{PagesRead, Scan, SeriesFilter, Snapshot};
 use crate::error::{Error, Result};
-use peermon_model::{Kind, Principal, Series, SeriesKey};
+use peermon_model::{Kind, NodeId, Principal, Series, SeriesKey};
 use peermon_page_log::{ImportId, Tier};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{
@@ -157,6 +157,10 @@ pub struct TierCursor {
     /// See [`TierCursor::with_hours_within`].
     pub(crate) hours_within: Option<RangeInclusive<i64>>,
     is_wanted: Box<dyn Fn(&SeriesKey) -> bool + Send + Sync>,
+    /// See [`TierCursor::of_logs`].
+    pub(crate) is_read: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
+    /// See [`TierCursor::after`].
+    pub(crate) earlier: PagesRead,
     /// The logs that remain.
     pub(crate) logs: VecDeque<Snapshot>,
     scan: Option<Scan>,
@@ -183,6 +187,8 @@ impl TierCursor {
             query,
             hours_within: None,
             is_wanted: Box::new(is_wanted),
+            is_read: Box::new(|_| true),
+            earlier: PagesRead::default(),
             logs: VecDeque::new(),
             scan: None,
             full_scan: None,
@@ -197,6 +203,26 @@ impl TierCursor {
             hours_within: times,
             ..self
         }
+    }
+
+    /// Of the logs that the filter allows, reads only those whose authors `is_read` accepts.
+    #[must_use]
+    pub fn of_logs(self, is_read: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> TierCursor {
+        TierCursor {
+            is_read: Box::new(is_read),
+            ..self
+        }
+    }
+
+    /// Skips each log that would add nothing to `earlier`, which other stores have read for the same query.
+    #[must_use]
+    pub fn after(self, earlier: PagesRead) -> TierCursor {
+        TierCursor { earlier, ..self }
+    }
+
+    /// Describes the pages that remain to be read. `owner` is the node that has this store.
+    pub fn pages_read(&self, owner: NodeId) -> PagesRead {
+        PagesRead::of(self.logs.iter(), owner)
     }
 
     /// Returns whether all pages have been read.

@@ -63,8 +63,11 @@ impl<'s> Reader<'s> {
             }
             None => info.tier().width() <= query.resolution,
         };
-        let is_read = |id| query.filter.replicas || id == self.author.id;
-        cursor.logs = self.snapshots(is_read, &query.times_with_lookback(), is_enough);
+        let is_read = |id| (query.filter.replicas || id == self.author.id) && (cursor.is_read)(id);
+        let mut logs = self.snapshots(is_read, &query.times_with_lookback(), is_enough);
+        let author = |log: &Snapshot| log.copy_of.unwrap_or(self.author.id);
+        logs.retain(|log| !cursor.earlier.includes(author(log), log));
+        cursor.logs = logs;
         cursor
     }
 

@@ -5,8 +5,8 @@ use peermon_api::ProcessesResponse;
 use peermon_model::{Kind, NodeId, Point, Principal, Series, SeriesKey, Timestamp};
 use peermon_page_log::Link;
 use peermon_storage::{
-    Author, Delivery, Error, EventFilter, Keys, Limits, ProcessList, RangeQuery, SeriesFilter,
-    Shipment, Store, TierCursor, TierQuery,
+    Author, Delivery, Error, EventFilter, Keys, Limits, PagesRead, ProcessList, RangeQuery,
+    SeriesFilter, Shipment, Store, TierCursor, TierQuery,
 };
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -243,6 +243,41 @@ fn node_and_holder() -> Result<(Node, Node), Error> {
     let mut holder = Node::new(2, Limits::default());
     node.send(1, &mut holder)?;
     Ok((node, holder))
+}
+
+#[test]
+fn second_copy_is_read_only_if_it_has_more_than_the_first() -> Result<(), Error> {
+    let (mut node, first) = node_and_holder()?;
+    let mut second = Node::new(3, Limits::default());
+    let read = |holder: &Node, resolution, until: i64, earlier| {
+        let query = TierQuery {
+            filter: SeriesFilter {
+                selectors: vec![peermon_model::Selector::all()],
+                targets: None,
+                replicas: true,
+            },
+            times: 0..=until * 1000 - 1,
+            resolution,
+            lookback: 0,
+        };
+        let cursor = TierCursor::new(query, |_| true).of_logs(|author| author == id(1));
+        let cursor = holder.store.start_read(cursor.after(earlier));
+        cursor.pages_read(id(holder.number))
+    };
+    let shared_until = node.now;
+    node.record_host(10, 10);
+    node.send(1, &mut second)?;
+
+    for (first_resolution, until, is_read) in [
+        (0, shared_until, false),
+        (0, node.now, true),
+        (HOUR * 1000, shared_until, true),
+    ] {
+        let earlier = read(&first, first_resolution, until, PagesRead::default());
+        let rest = read(&second, 0, until, earlier);
+        assert_eq!(!rest.is_empty(), is_read, "{first_resolution}, {until}");
+    }
+    Ok(())
 }
 
 #[test]

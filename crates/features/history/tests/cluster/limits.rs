@@ -131,13 +131,15 @@ async fn sql_counts_a_sample_once_although_two_replicas_have_it() {
     let cluster = Cluster::new(3, &[FEATURE]);
     publish(&cluster.node(0), "cpu.busy", ago(6000), &vec![0.5; 5000]).await;
     let count = statement("SELECT sum(count) FROM samples WHERE metric = 'cpu.busy'");
-    let rows = eventually("both replicas", async || {
-        wait_for_copy(&cluster, 5000).await;
-        let result = cluster.node(1).call(&count).await.ok()?;
-        (result.unanswered.first()?.covered_by.len() == 2).then_some(result.rows)
-    })
-    .await;
-    assert_eq!(rows, [[json!(5000)]]);
+    for holder in [1, 2] {
+        let rows = eventually("the holder's own replica", async || {
+            wait_for_copy(&cluster, 5000).await;
+            let result = cluster.node(holder).call(&count).await.ok()?;
+            (result.unanswered.first()?.covered_by == [format!("n{holder}")]).then_some(result.rows)
+        })
+        .await;
+        assert_eq!(rows, [[json!(5000)]]);
+    }
 }
 
 #[tokio::test]

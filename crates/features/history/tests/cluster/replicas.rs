@@ -63,6 +63,26 @@ async fn holders_get_everything_after_joining_and_after_a_partition() -> TestRes
 }
 
 #[tokio::test]
+async fn dead_node_is_read_from_the_local_copy_alone() {
+    let cluster = Cluster::new(3, &[FEATURE]);
+    publish(&cluster.node(0), "cpu.busy", ago(60), &[0.5]).await;
+    for index in [1, 2] {
+        wait_for_replica(&cluster.node(index)).await;
+    }
+    cluster.crash(0);
+
+    // The holders first give each other the last pages that only one of them has.
+    for index in [1, 2] {
+        eventually("an answer from one copy", async || {
+            let response = cluster.node(index).call(&query("cpu.busy")).await.ok()?;
+            let is_local = response.unanswered.first()?.covered_by == [format!("n{index}")];
+            (is_local && values(&response) == [0.5]).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn returning_node_gets_back_what_it_lost() {
     for loses_store in [false, true] {
         let cluster = Cluster::new(2, &[FEATURE]);

@@ -287,6 +287,18 @@ impl Distribution<'_> {
                 entry.or_insert(Assignment::new(node)).add(name, holders);
             }
         }
+
+        // A node's own log is read wherever it has an instance, so its copies are needed only if the node is missing.
+        let down = self.scope.table.nodes.iter().filter(|node| !is_live(node));
+        let missing = down
+            .map(|node| node.record.id)
+            .chain(self.failed.keys().copied());
+        for assignment in assignments
+            .values_mut()
+            .filter(|one| !one.holders.is_empty())
+        {
+            assignment.missing = Some(missing.clone().collect());
+        }
         self.evaluate(assignments).await
     }
 

@@ -273,6 +273,9 @@ fn warning(group: &[&UnansweredNode]) -> String {
         _ if group.iter().any(|one| one.covered_by.is_empty()) => {
             "the result may be incomplete".into()
         }
+        [one] if one.covered_by.len() == 1 => {
+            format!("its data was read from the copy on {}", one.covered_by[0])
+        }
         [one] => format!(
             "its data was read from the copies on {}",
             one.covered_by.join(", ")

@@ -188,7 +188,7 @@ impl<'a> NodeStorage<'a> {
             false => labels.with_host_targets(&task.evaluator.cx),
         };
         NodeStorage {
-            fetcher: RefCell::new(Fetcher::new(task, assignment.holders.clone())),
+            fetcher: RefCell::new(Fetcher::new(task, assignment)),
             lost: Lost::new(table, &instances, Arc::clone(&task.absences), now()),
             wanted: Arc::new(Wanted { instances, labels }),
             damage: task.evaluator.worker.damage(),

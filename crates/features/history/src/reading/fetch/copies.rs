@@ -9,8 +9,8 @@ use crate::reading::context::task::Task;
 use crate::reading::merge::recordings::{Recorder, Recordings};
 use crate::reading::merge::runs::{Runs, is_polls, polls_selectors};
 use crate::reading::merge::series::{checked, merge, transfer_width};
-use crate::reading::types::assignment::{Holder, Holders};
-use crate::reading::types::budget::api_error;
+use crate::reading::types::assignment::{Assignment, Holder, Holders};
+use crate::reading::types::budget::{api_error, before};
 use crate::reading::types::need::{Latest, Metrics, Need, duration, reduction_to_buckets};
 use crate::reading::types::outcome::{Origin, Report};
 use crate::reading::types::time::MINUTE;
@@ -24,17 +24,22 @@ use peermon_api::archive::{ReadArchive, Reduction};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::select::SELECTORS_MAX;
 use peermon_model::names::{SOURCE_LABEL, SOURCE_UP};
-use peermon_model::{LabelSet, Principal, SeriesKey, Snapshot, Timestamp};
+use peermon_model::{LabelSet, NodeId, Principal, SeriesKey, Snapshot, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
-use peermon_storage::{TierQuery, TieredSeries};
+use peermon_storage::{PagesRead, TierQuery, TieredSeries};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// The most stores that one evaluation reads at once.
 const CONCURRENT_READS_MAX: usize = 16;
+/// The most stores that are tried one at a time for a first copy. Any further ones are read together.
+const FIRST_COPY_TRIES: usize = 2;
+/// The fraction of the remaining time for which the other stores wait for a first copy.
+const FIRST_COPY_SHARE: f64 = 0.2;
 /// The number of summaries per series to request when the external store has too many samples to send.
 const ARCHIVE_SUMMARIES: Millis = 1000;
 
@@ -171,15 +176,72 @@ fn insert(
 pub(crate) struct Fetcher<'a> {
     task: &'a Task,
     holders: Holders,
+    /// See [`Assignment::missing`].
+    missing: Option<BTreeSet<NodeId>>,
     probes: Probes,
     report: Report,
 }
 
+/// Lets the reads of replicas take turns, so that a store can skip a copy that another has already sent.
+struct Turns {
+    ended: watch::Sender<Vec<EndedRead>>,
+    /// Nobody waits beyond this time. A slow store is then read beside the others.
+    until: Instant,
+}
+
+/// A read of one store's replicas.
+struct EndedRead {
+    targets: BTreeSet<String>,
+    /// Empty if the read failed.
+    pages: PagesRead,
+}
+
+impl Turns {
+    fn new(deadline: Instant) -> Turns {
+        Turns {
+            ended: watch::Sender::new(Vec::new()),
+            until: before(deadline, FIRST_COPY_SHARE),
+        }
+    }
+
+    /// Waits for the turn of the store that has `ahead` others before it. Returns the pages that have by then been read for
+    /// all of `targets`.
+    async fn wait(&self, ahead: usize, targets: &BTreeSet<String>) -> PagesRead {
+        let pages_of = |ended: &[EndedRead]| {
+            let mut all = PagesRead::default();
+            for read in ended
+                .iter()
+                .filter(|read| read.targets.is_superset(targets))
+            {
+                all.merge(read.pages.clone());
+            }
+            all
+        };
+        let is_due = |ended: &Vec<EndedRead>| {
+            ended.len() >= ahead.min(FIRST_COPY_TRIES) || !pages_of(ended).is_empty()
+        };
+        let mut ended = self.ended.subscribe();
+        if timeout_at(self.until, ended.wait_for(is_due))
+            .await
+            .is_err()
+        {
+            tracing::debug!("reading a further copy, because the first is slow");
+        }
+        pages_of(&self.ended.borrow())
+    }
+
+    fn end(&self, targets: BTreeSet<String>, pages: PagesRead) {
+        self.ended
+            .send_modify(|ended| ended.push(EndedRead { targets, pages }));
+    }
+}
+
 impl<'a> Fetcher<'a> {
-    pub(crate) fn new(task: &'a Task, holders: Holders) -> Fetcher<'a> {
+    pub(crate) fn new(task: &'a Task, assignment: &Assignment) -> Fetcher<'a> {
         Fetcher {
             task,
-            holders,
+            holders: assignment.holders.clone(),
+            missing: assignment.missing.clone(),
             probes: task
                 .probes
                 .clone()
@@ -223,6 +285,8 @@ impl<'a> Fetcher<'a> {
                 latest: need.latest,
                 shard: portion.shard,
                 hours_within: need.hours_within.clone(),
+                missing: None,
+                earlier: PagesRead::default(),
             };
             let selectors = &mut request.query.filter.selectors;
             let polls = polls_selectors();
@@ -280,22 +344,44 @@ impl<'a> Fetcher<'a> {
         (*need.times.start()).max(0)..end
     }
 
-    /// Sends `request` to `holders` concurrently, and adds the series that they return to `copies`. If reading a
-    /// holder's own log fails, the result lists the stores with replicas of that log, for the caller to read instead.
+    /// Sends `request` to `holders`, and adds the series that they return to `copies`. If reading a holder's own log
+    /// fails, the result lists the stores with replicas of that log, for the caller to read instead.
+    ///
+    /// One store's replicas are read first, the local ones if possible. The other stores are told which pages those
+    /// had, and skip their own copy of a log unless it has more.
     async fn read_holders(
         &mut self,
-        holders: Vec<Holder>,
+        mut holders: Vec<Holder>,
         request: &ReadTiers,
         deadline: Instant,
         copies: &mut Copies<'_>,
     ) -> Result<Vec<Holder>, Error> {
+        let me = self.task.evaluator.cx.host.id();
+        holders.retain(|holder| !self.targets(*holder, request).is_empty());
+        holders.sort_by_key(|holder| (holder.origin == Origin::Any, holder.node != me));
+        let own_logs = holders.partition_point(|holder| holder.origin == Origin::Own);
+
         let copies = Mutex::new(copies);
-        let read = async |holder: Holder| {
+        let turns = Turns::new(deadline);
+        let read = async |(position, holder): (usize, Holder)| {
+            let targets = self.targets(holder, request);
+            let mut request = request.clone();
+            request.query.filter.targets = Some(targets.iter().cloned().collect());
+            request.query.filter.replicas = holder.origin == Origin::Any;
+            if holder.origin == Origin::Any {
+                request.missing.clone_from(&self.missing);
+                request.earlier = turns.wait(position - own_logs, &targets).await;
+            }
+
             let mut instances = BTreeSet::new();
-            let result = self.read(holder, request, deadline, &copies, &mut instances);
-            (holder, result.await, instances)
+            let result = self.read(holder, &request, deadline, &copies, &mut instances);
+            let result = result.await;
+            if holder.origin == Origin::Any {
+                turns.end(targets, result.as_ref().cloned().unwrap_or_default());
+            }
+            (holder, result, instances)
         };
-        let answers = stream::iter(holders).map(read);
+        let answers = stream::iter(holders.into_iter().enumerate()).map(read);
         let answers = answers.buffer_unordered(CONCURRENT_READS_MAX);
         let answers: Vec<_> = answers.collect().await;
 
@@ -307,7 +393,7 @@ impl<'a> Fetcher<'a> {
                 None => holder.node.short().to_string(),
             };
             match result {
-                Ok(()) => {}
+                Ok(_) => {}
                 Err(error @ Error::TooMany(_)) => return Err(error),
                 Err(error) => {
                     let has_sent = !instances.is_empty()
@@ -341,6 +427,14 @@ impl<'a> Fetcher<'a> {
         Ok(substitutes.into_iter().collect())
     }
 
+    /// Returns the instances of `request` that are to be read from `holder`.
+    fn targets(&self, holder: Holder, request: &ReadTiers) -> BTreeSet<String> {
+        let all = request.query.filter.targets.iter().flatten();
+        all.filter(|name| self.holders[&holder].contains(*name))
+            .cloned()
+            .collect()
+    }
+
     /// Removes the `failed` holder, whose node is called `name`, from the stores to read. If that node's own log was
     /// being read, assigns its instances to the nodes that keep copies of the log, and returns those nodes. If it was
     /// being read for replicas, returns none.
@@ -348,6 +442,9 @@ impl<'a> Fetcher<'a> {
         let instances = self.holders.remove(&failed).unwrap_or_default();
         if failed.origin == Origin::Any {
             return Vec::new();
+        }
+        if let Some(missing) = &mut self.missing {
+            missing.insert(failed.node);
         }
         let nodes = ring::holders(table, &[name.into()]).into_iter();
         let origin = Origin::Any;
@@ -360,9 +457,9 @@ impl<'a> Fetcher<'a> {
         substitutes
     }
 
-    /// Sends `request` to `holder`, narrowed to the instances that `self.holders` lists for it, and adds the returned
-    /// series to `copies`. The instance of each series that is kept is added to `instances`, so that the caller knows
-    /// what arrived even if the read then fails.
+    /// Sends `request` to `holder`, and adds the returned series to `copies`. Returns the pages of replicas that they came
+    /// from. The instance of each series that is kept is added to `instances`, so that the caller knows what arrived even if
+    /// the read then fails.
     async fn read(
         &self,
         holder: Holder,
@@ -370,17 +467,8 @@ impl<'a> Fetcher<'a> {
         deadline: Instant,
         copies: &Mutex<&mut Copies<'_>>,
         instances: &mut BTreeSet<String>,
-    ) -> Result<(), Error> {
+    ) -> Result<PagesRead, Error> {
         let cx = &self.task.evaluator.cx;
-        let mut request = request.clone();
-        let filter = &mut request.query.filter;
-        filter.replicas = holder.origin == Origin::Any;
-        let targets = filter.targets.get_or_insert_default();
-        targets.retain(|name| self.holders[&holder].contains(name));
-        if targets.is_empty() {
-            return Ok(());
-        }
-
         let next_deadline = || deadline.min(Instant::now() + READ_TIMEOUT);
         let timed_out = |_| Error::Unavailable("timed out".into());
 
@@ -388,10 +476,11 @@ impl<'a> Fetcher<'a> {
             if holder.origin == Origin::Any {
                 self.probes.check(cx, holder.node).await?;
             }
-            cx.peer_subscribe(holder.node, &request).await
+            cx.peer_subscribe(holder.node, request).await
         };
         let opened = timeout_at(next_deadline(), opening).await;
         let mut items = opened.map_err(timed_out)??;
+        let mut pages = PagesRead::default();
         loop {
             let item = timeout_at(next_deadline(), items.next()).await;
             match item.map_err(timed_out)? {
@@ -400,8 +489,10 @@ impl<'a> Fetcher<'a> {
                         recorder,
                         is_result,
                         pusher,
+                        pages_read,
                         mut data,
                     } = recording?;
+                    pages.merge(pages_read.unwrap_or_default());
                     if is_result {
                         let series = Arc::make_mut(&mut data.series);
                         series.producer =
@@ -413,7 +504,7 @@ impl<'a> Fetcher<'a> {
                     instances.extend(copies.add(recorder, checked(data))?);
                     copies.check_size()?;
                 }
-                None => return Ok(()),
+                None => return Ok(pages),
             }
         }
     }
@@ -466,5 +557,26 @@ impl Task {
             report.add_unanswered(entry);
         }
         Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn stores_take_turns_but_do_not_wait_long_for_a_slow_one() {
+        let targets = BTreeSet::from(["db:1".to_owned()]);
+        // The stores ahead, the reads that have ended without a copy, and the seconds of waiting.
+        for (ahead, ended, seconds) in [(0, 0, 0), (1, 0, 2), (1, 1, 0), (9, 1, 2), (9, 2, 0)] {
+            let start = Instant::now();
+            let turns = Turns::new(start + Duration::from_secs(10));
+            for _ in 0..ended {
+                turns.end(targets.clone(), PagesRead::default());
+            }
+            turns.wait(ahead, &targets).await;
+            assert_eq!(start.elapsed().as_secs(), seconds, "{ahead} and {ended}");
+        }
     }
 }

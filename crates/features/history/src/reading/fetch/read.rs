@@ -15,10 +15,11 @@ use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Principal};
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
-use peermon_runtime::{blocking, requester};
-use peermon_storage::{SeriesFilter, TierCursor, TierQuery, TieredSeries};
+use peermon_runtime::{blocking, is_live, requester};
+use peermon_storage::{PagesRead, SeriesFilter, TierCursor, TierQuery, TieredSeries};
 use peermon_timeseries::Bucket;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -36,6 +37,13 @@ pub(crate) struct ReadTiers {
     /// If set, the node may send hourly rollups instead of samples within this period, because the query needs only
     /// the minimum or maximum there.
     pub(crate) hours_within: Option<RangeInclusive<Millis>>,
+    /// If set, the evaluator reads all logs from their authors, except those of these nodes. A read of replicas then
+    /// leaves out the node's own log, and the copies whose authors can serve them.
+    #[serde(default)]
+    pub(crate) missing: Option<BTreeSet<NodeId>>,
+    /// The pages that other stores have already read for this request.
+    #[serde(default)]
+    pub(crate) earlier: PagesRead,
 }
 
 /// One node's recording of a series, or a part of it.
@@ -49,6 +57,9 @@ pub(crate) struct Recording {
     /// The listener or client that pushed the samples, if any. Those of two recorders are then never duplicates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pusher: Option<Principal>,
+    /// In the first item of a read of replicas, the pages of the whole answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pages_read: Option<PagesRead>,
     pub(crate) data: TieredSeries,
 }
 
@@ -67,19 +78,29 @@ pub(crate) async fn serve_tiers(
         latest,
         shard,
         hours_within,
+        missing,
+        earlier,
     }: ReadTiers,
 ) -> Result<Stream<Recording>, Error> {
+    let me = evaluator.cx.host.id();
     let width = transfer_width(query.resolution);
+    let mut pages_read = None;
     let pages = if evaluator.worker.is_enabled() && latest != Latest::Only {
+        let has_replicas = query.filter.replicas;
         let cursor = TierCursor::new(query, move |key| shard.contains(key) || runs::is_polls(key));
-        store_pages(&evaluator, from, cursor.with_hours_within(hours_within))
+        let mut cursor = cursor.with_hours_within(hours_within).after(earlier);
+        if let Some(missing) = missing.filter(|_| has_replicas) {
+            cursor = cursor.of_logs(needed_copies(&evaluator, missing));
+        }
+        let cursor = start_read(&evaluator.worker, from, cursor).await?;
+        pages_read = has_replicas.then(|| cursor.pages_read(me));
+        store_pages(&evaluator, from, cursor)
     } else if latest == Latest::Never {
         stream::empty().boxed()
     } else {
         latest_page(&evaluator, query)
     };
-    let me = evaluator.cx.host.id();
-    Ok(send(evaluator, from, pages, move |data| Recording {
+    let recordings = send(evaluator, from, pages, move |data| Recording {
         recorder: match data.series.producer {
             Some(Principal::Peer(author)) => Recorder::of(&data, author),
             _ => Recorder::of(&data, me),
@@ -89,8 +110,28 @@ pub(crate) async fn serve_tiers(
             Some(Principal::Rule(_) | Principal::UntrustedRule(_))
         ),
         pusher: data.recorded_producer.clone().filter(Principal::pushes),
+        pages_read: None,
         data: summarise(data, width),
-    }))
+    });
+    let describe = move |recording| Recording {
+        pages_read: pages_read.take(),
+        ..recording
+    };
+    Ok(recordings.map_ok(describe).boxed())
+}
+
+/// Returns a test for the authors whose logs must be read from this node's copies: the `missing` nodes, and those that
+/// this node knows to be down or to lack pages.
+pub(crate) fn needed_copies(
+    evaluator: &Evaluator,
+    mut missing: BTreeSet<NodeId>,
+) -> impl Fn(NodeId) -> bool + Send + Sync + use<> {
+    missing.extend(evaluator.held.exposed().borrow().iter());
+    let table = evaluator.cx.host.table();
+    move |author| {
+        let is_needed = missing.contains(&author) || !table.node(&author).is_some_and(is_live);
+        is_needed && author != table.me
+    }
 }
 
 pub(crate) async fn serve_window(
@@ -114,25 +155,29 @@ pub(crate) async fn serve_window(
     };
     let times = query.times.clone();
     let only = request.samples_only_of;
-    let pages =
-        store_pages(&evaluator, from, TierCursor::new(query, |_| true)).map_ok(move |page| {
-            let all = runs::by_series(page).filter_map(|mut logged| {
-                if only
-                    .as_ref()
-                    .is_some_and(|name| *name != logged.series.key.target)
-                {
-                    return Some(TieredSeries::new(logged.series));
-                }
-                let Some(imported) = imported::take(&mut logged.imports) else {
-                    return logged.own;
-                };
-                let own = logged
-                    .own
-                    .unwrap_or_else(|| TieredSeries::new(logged.series));
-                Some(imported::combine(imported, own, &times)).filter(|data| !data.is_empty())
-            });
-            all.collect()
+    let reader = evaluator.clone();
+    let pages = stream::once(async move {
+        let cursor = start_read(&reader.worker, from, TierCursor::new(query, |_| true)).await?;
+        Ok::<_, Error>(store_pages(&reader, from, cursor))
+    });
+    let pages = pages.try_flatten().map_ok(move |page| {
+        let all = runs::by_series(page).filter_map(|mut logged| {
+            if only
+                .as_ref()
+                .is_some_and(|name| *name != logged.series.key.target)
+            {
+                return Some(TieredSeries::new(logged.series));
+            }
+            let Some(imported) = imported::take(&mut logged.imports) else {
+                return logged.own;
+            };
+            let own = logged
+                .own
+                .unwrap_or_else(|| TieredSeries::new(logged.series));
+            Some(imported::combine(imported, own, &times)).filter(|data| !data.is_empty())
         });
+        all.collect()
+    });
     Ok(send(evaluator, from, pages.boxed(), window_series))
 }
 
@@ -168,19 +213,21 @@ fn send<T: Send + 'static>(
     items.try_flatten().boxed()
 }
 
+async fn start_read(
+    worker: &Worker,
+    peer: NodeId,
+    cursor: TierCursor,
+) -> Result<TierCursor, Error> {
+    let _turn = worker.turn(peer).await;
+    worker.start_read(cursor).await
+}
+
+/// Returns the series of a read that has been started.
 fn store_pages(evaluator: &Evaluator, peer: NodeId, cursor: TierCursor) -> Pages {
-    let owner = requester(peer);
-    let memory = evaluator.cx.memory.for_request(&owner);
+    let memory = evaluator.cx.memory.for_request(&requester(peer));
     let worker = evaluator.worker.clone();
-    let pages = async move {
-        let turn = worker.turn(peer).await;
-        let cursor = worker.start_read(cursor).await?;
-        drop(turn);
-        let next = move |state| next_page(worker.clone(), peer, state);
-        Ok::<_, Error>(stream::try_unfold((cursor, memory), next))
-    };
-    let pages = stream::once(pages).try_flatten();
-    pages.boxed()
+    let next = move |state| next_page(worker.clone(), peer, state);
+    stream::try_unfold((cursor, memory), next).boxed()
 }
 
 async fn next_page(

@@ -20,6 +20,10 @@ pub(crate) struct Assignment {
     pub(crate) is_recorder: bool,
     /// The other stores that have series of `instances`.
     pub(crate) holders: Holders,
+    /// The nodes that are down or have failed. If set, the holders with [`Origin::Any`] are read only for their
+    /// copies of these nodes' logs, and for the copies that they expose.
+    #[serde(default)]
+    pub(crate) missing: Option<BTreeSet<NodeId>>,
     /// If set, the node also makes a survey: it lists the instances of which it stores matching series. The value
     /// says whether to search its own log, or all its copies of other nodes' logs too.
     pub(crate) survey: Option<Origin>,
@@ -36,6 +40,7 @@ impl Assignment {
             is_recorder: false,
             survey_only: None,
             holders: Holders::new(),
+            missing: None,
             survey: None,
         }
     }
