@@ -1082,6 +1082,64 @@ async fn labels_are_listed_as_queries_see_them() -> TestResult {
 }
 
 #[tokio::test]
+async fn labels_of_targets_are_listed_from_the_index_also_after_a_restart() -> TestResult {
+    let mut fixture = Fixture::new(2);
+    fixture.set_zone(1, "b");
+    let sample = [(ago(1, 1), 1.0)];
+    fixture.publish(0, "db:1", "app_a{job=\"db\",disk=\"x\"}", sample);
+    fixture.publish(0, "db:1", "app_a{job=\"db\",mode=\"y\"}", sample);
+    fixture.publish(0, "n1", "app_b{job=\"bmc\"}", sample);
+    fixture.publish(1, "n1", "app_c{job=\"db\",disk=\"z\"}", sample);
+
+    let cases: [(&str, &str, &[&str]); 6] = [
+        ("__name__", "{job=\"db\"}", &["app_a", "app_c"]),
+        ("__name__", "{__name__=~\"app_[ab]\"}", &["app_a", "app_b"]),
+        ("instance", "{job=\"db\"}", &["db:1", "n1"]),
+        ("disk", "{job=\"db\"}", &["x", "z"]),
+        ("zone", "{job=\"bmc\"}", &["b"]),
+        (
+            "",
+            "{job=\"db\"}",
+            &["__name__", "disk", "instance", "job", "mode", "zone"],
+        ),
+    ];
+    for is_restarted in [false, true] {
+        if is_restarted {
+            fixture.cluster.stop(0).await;
+            fixture.cluster.restart(0);
+        }
+        let cx = fixture.cluster.node(1);
+        for (label, selector, expected) in cases {
+            let request = ListLabels {
+                list: if label.is_empty() {
+                    LabelListing::Names
+                } else {
+                    LabelListing::Values
+                },
+                label: label.into(),
+                selector: vec![selector.into()],
+                ..ListLabels::default()
+            };
+            eventually("a list from both indexes", async || {
+                let searches = || {
+                    fixture
+                        .cluster
+                        .node(0)
+                        .counters()
+                        .get("query.unindexed_lists")
+                        .copied()
+                };
+                let before = searches();
+                let list = cx.call(&request).await.ok()?;
+                (list.values == expected && searches() == before).then_some(())
+            })
+            .await;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn mistakes_are_explained() -> TestResult {
     let mut fixture = Fixture::new(2);
     let sample = [(ago(1, 1), 1.0)];

@@ -11,12 +11,13 @@
 //! - Versions do not repeat after a restart.
 
 use super::evictions;
+use super::label_index::LabelIndex;
 use crate::store::worker::{Arrivals, Worker};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route, Stream, Subscribe};
 use peermon_model::names::{JOB, NAME_LABEL, RECORD_LABEL, RULES_INSTANCE, SOURCE_UP};
-use peermon_model::{Extension, NodeId, Point, Principal, Selector, SeriesKey, Timestamp};
+use peermon_model::{Extension, NodeId, Point, Principal, Selector, Series, SeriesKey, Timestamp};
 use peermon_page_log::PageId;
 use peermon_runtime::{BatchReceiver, Context, blocking, is_live, now};
 use peermon_storage::{Listing, SeriesFilter, Store};
@@ -47,6 +48,8 @@ const CATALOGUE_BYTES_MAX: usize = 1 << 20;
 /// The batches that are remembered, and the instances and jobs in each. A target has one batch.
 const KNOWN_BATCHES_MAX: usize = 8192;
 const BATCH_TARGETS_MAX: usize = 4;
+/// How often the labels of a batch that keeps coming are noted again.
+const LABELS_INTERVAL: Duration = Duration::from_mins(5);
 /// The memory of a name besides its text.
 const NAME_BYTES: usize = 64;
 /// How long and how often other nodes are asked whether gossip has brought them the holdings, and
@@ -123,6 +126,7 @@ impl ImportedNames {
     /// Notes a series that has no sample after `last`.
     pub(crate) fn add(&mut self, key: &SeriesKey, last: Timestamp) {
         self.0.add(key, Seen::former(last));
+        self.0.labels.add([(key, last)]);
     }
 }
 
@@ -147,6 +151,7 @@ struct Shared {
 #[derive(Default)]
 struct Index {
     jobs: BTreeMap<String, Job>,
+    labels: LabelIndex,
     /// What the copies have that queries must read here, because their authors cannot serve it.
     copies: BTreeMap<NodeId, Index>,
     /// In the index of a copy, the page that had arrived last when it was listed.
@@ -161,8 +166,8 @@ struct Index {
     is_complete: bool,
     /// The catalogue, once it has been asked for. A change drops it, which tells its receivers.
     catalogue: Option<watch::Sender<Option<Arc<Catalogue>>>>,
-    /// When each batch of series last came, and the position of one point of each of its targets, by the hash of the series' IDs.
-    batches: BTreeMap<u64, (Timestamp, Vec<usize>)>,
+    /// The batches that have come lately, by the hash of their series' IDs.
+    batches: BTreeMap<u64, KnownBatch>,
     /// Counts the times that a target or a rule's result has come to this node or left it.
     moves: u64,
     /// The highest ID among the series that have counted as such an arrival.
@@ -171,6 +176,15 @@ struct Index {
     advertised: Summary,
     /// The version that was last advertised, if there was anything to advertise.
     version: Option<u32>,
+}
+
+struct KnownBatch {
+    /// When it last came.
+    last: Timestamp,
+    /// The time up to which the label index counts its series as present.
+    indexed_until: Timestamp,
+    /// The position of one point of each of its targets.
+    positions: Vec<usize>,
 }
 
 /// The series with one value of `job`. Not every instance needs to have each metric.
@@ -283,6 +297,24 @@ impl Held {
         let instances = jobs.flat_map(|job| &job.instances);
         let recent = instances.filter(|(_, seen)| seen.last >= since);
         Vec::from_iter(BTreeSet::from_iter(recent.map(|(name, _)| name.clone())))
+    }
+
+    /// Passes the labels of the log of `author` to `read`. Returns `None` unless all its pages have been indexed. The
+    /// labels of the own log leave out the series about this node.
+    pub(crate) fn with_labels<T>(
+        &self,
+        author: NodeId,
+        read: impl FnOnce(&LabelIndex) -> Option<T>,
+    ) -> Option<T> {
+        let index = self.0.index.lock();
+        let log = match author == self.0.cx.host.id() {
+            true => Some(&*index).filter(|index| index.is_complete),
+            false => index
+                .copies
+                .get(&author)
+                .filter(|_| !index.unlisted.contains(&author)),
+        };
+        read(&log?.labels)
     }
 
     /// Advertises the series of these authors' copies, which the authors cannot serve themselves.
@@ -401,10 +433,23 @@ impl Held {
 
         // If the same series have come before, only the times of their targets are new.
         let mut index = self.0.index.lock();
-        let known = index.batches.remove(&hash).map(|(_, positions)| positions);
-        let mut positions = known.unwrap_or_else(|| {
+        let known = index.batches.remove(&hash);
+        let known = known.filter(|known| seen.last <= known.indexed_until);
+        let KnownBatch {
+            indexed_until,
+            mut positions,
+            ..
+        } = known.unwrap_or_else(|| {
             let others = (0..batch.len()).filter(|&at| batch[at].series.key.target != name);
-            others.collect()
+            let positions = Vec::from_iter(others);
+            let indexed_until = seen.last + LABELS_INTERVAL;
+            let keys = positions.iter().map(|&at| &batch[at].series.key);
+            index.labels.add(keys.map(|key| (key, indexed_until)));
+            KnownBatch {
+                last: seen.last,
+                indexed_until,
+                positions,
+            }
         });
         let mut previous = None;
         let mut is_urgent = false;
@@ -429,7 +474,12 @@ impl Held {
             && index.batches.len() < KNOWN_BATCHES_MAX
         {
             positions.shrink_to_fit();
-            index.batches.insert(hash, (seen.last, positions));
+            let known = KnownBatch {
+                last: seen.last,
+                indexed_until,
+                positions,
+            };
+            index.batches.insert(hash, known);
         }
 
         // Queries do not find an instance until then. Each time sets a bit, so it is soon rare.
@@ -525,10 +575,7 @@ impl Held {
         while !listing.is_done() {
             let page;
             (page, listing) = worker.resume(listing, Store::list_series).await?;
-            let time = now();
-            for (series, last) in page {
-                copy.add(&series.key, Seen::former(last.min(time)));
-            }
+            copy.add_stored(&page);
         }
         copy.listed_page = Some(last);
         self.0.index.lock().copies.insert(author, copy);
@@ -541,14 +588,10 @@ impl Held {
         let mut index = Index::default();
         let name = self.0.cx.host.name();
         while worker.is_enabled() && !listing.is_done() {
-            let page;
+            let mut page;
             (page, listing) = worker.resume(listing, Store::list_series).await?;
-            let time = now();
-            for (series, last) in page {
-                if series.key.target != name {
-                    index.add(&series.key, Seen::former(last.min(time)));
-                }
-            }
+            page.retain(|(series, _)| series.key.target != name);
+            index.add_stored(&page);
         }
         Ok(index)
     }
@@ -584,6 +627,7 @@ impl Index {
     fn names(&self) -> Index {
         Index {
             jobs: self.jobs.clone(),
+            labels: self.labels.clone(),
             incomplete: self.incomplete,
             bytes: self.bytes,
             ..Index::default()
@@ -623,6 +667,18 @@ impl Index {
         known.is_current |= seen.is_current;
         known.last = known.last.max(seen.last);
         is_resumed || (self.bytes, self.incomplete) != before
+    }
+
+    /// Notes stored series, each with a time after which it has no sample.
+    fn add_stored(&mut self, all: &[(Series, Timestamp)]) {
+        let time = now();
+        let keys = all
+            .iter()
+            .map(|(series, last)| (&series.key, time.min(*last)));
+        self.labels.add(keys.clone());
+        for (key, last) in keys {
+            self.add(key, Seen::former(last));
+        }
     }
 
     /// Finds the logs that have pages which are not listed.
@@ -685,6 +741,7 @@ impl Index {
         {
             stored.incomplete.merge(&self.incomplete);
         }
+        stored.labels.merge(&self.labels, recent);
         stored.copies = std::mem::take(&mut self.copies);
         stored.unlisted = std::mem::take(&mut self.unlisted);
         stored.recount();
@@ -693,6 +750,7 @@ impl Index {
 
     /// Adds the names of `other`, except for the instance `own_name`.
     fn extend(&mut self, other: Index, own_name: &str) {
+        self.labels.merge(&other.labels, Timestamp(i64::MIN));
         if self.is_full() {
             return;
         }
@@ -737,7 +795,7 @@ impl Index {
             }
         }
         self.batches
-            .retain(|_, (last, _)| time.since(*last) < CURRENT);
+            .retain(|_, batch| time.since(batch.last) < CURRENT);
         for (name, job) in self.all_jobs() {
             version = version.wrapping_add(hasher.hash_one((name, &job.metrics)));
             for (instance, seen) in &job.instances {
@@ -769,7 +827,7 @@ impl Index {
 }
 
 /// Returns whether a rule has written the series.
-pub(crate) fn is_result(series: &peermon_model::Series) -> bool {
+pub(crate) fn is_result(series: &Series) -> bool {
     matches!(
         series.producer,
         Some(Principal::Rule(_) | Principal::UntrustedRule(_))

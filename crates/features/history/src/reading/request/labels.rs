@@ -7,25 +7,27 @@ use crate::reading::context::evaluator::Evaluator;
 use crate::reading::context::probes::{HOLDER_PROBE_TIMEOUT, Probes};
 use crate::reading::context::scope::{Scope, unanswered, warnings};
 use crate::reading::fetch::archive;
+use crate::reading::fetch::read::needed_copies;
 use crate::reading::types::budget::api_error;
 use crate::reading::types::node_labels::NodeLabels;
+use crate::recording::label_index::LabelIndex;
 use crate::recording::renames::Renames;
 use crate::replication::ring;
-use crate::store::worker::READ_TIMEOUT;
+use crate::store::worker::{READ_TIMEOUT, Worker};
 use futures_util::StreamExt;
 use peermon_api::archive::{KeyPart, ListArchivedKeys};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::query::{LabelList, LabelListing, ListLabels, MetricMetadata};
 use peermon_api::select::{check_selectors, deserialize_selectors};
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_model::names::NAME_LABEL;
-use peermon_model::{LabelSet, NodeId, Selector, Series, SeriesKey, Timestamp};
+use peermon_model::names::{INSTANCE, JOB, NAME_LABEL};
+use peermon_model::{LabelSet, Matcher, NodeId, Selector, Series, SeriesKey, Timestamp};
 use peermon_promql::Query;
 use peermon_runtime::is_live;
 use peermon_runtime::{Context, Reservation, blocking, requester};
 use peermon_storage::{self as storage, Listing, SeriesFilter, Store};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
 /// The most entries that a listing of series, labels or metrics returns. A list of this many series comes close to
@@ -47,6 +49,9 @@ pub(super) struct ListNode {
     limit: usize,
     /// Whether the node also lists the series in its replicas of other nodes' logs.
     replicas: bool,
+    /// If set, the only replicas to list are those of these nodes, and of others that cannot serve their logs.
+    #[serde(default)]
+    missing: Option<BTreeSet<NodeId>>,
 }
 
 impl Call for ListNode {
@@ -101,6 +106,9 @@ pub(super) async fn serve(
     if !names.is_empty() {
         let mut holders = ring::holders(table, &names);
         holders.retain(|id| !failed.contains_key(id));
+        let down = table.nodes.iter().filter(|node| !is_live(node));
+        let down = down.map(|node| node.record.id);
+        request.missing = Some(down.chain(failed.keys().copied()).collect());
         request.replicas = true;
         ask(&scope, holders, &request, &mut entries).await?;
     }
@@ -208,6 +216,52 @@ impl ListNode {
         }
     }
 
+    /// Lists the label names, label values or metric names of one log from its `index`. Returns `None` if that
+    /// cannot say, as for a selector that has a matcher for another label than `job` and the listed one.
+    fn find_in(&self, index: &LabelIndex, node_labels: &NodeLabels) -> Option<Vec<String>> {
+        let listed = match self.list {
+            LabelListing::Series => return None,
+            LabelListing::Names => None,
+            LabelListing::Values => Some(self.label.as_str()),
+            LabelListing::Metadata => Some(NAME_LABEL),
+        };
+        let mut found = Vec::new();
+        for selector in &self.selectors {
+            let is_indexed =
+                |matcher: &Matcher| matcher.label() == JOB || Some(matcher.label()) == listed;
+            if !selector.matchers().iter().all(is_indexed) {
+                return None;
+            }
+            let has_job = |job: &str| selector.matches_label(JOB, job);
+
+            // The labels of a member, such as `zone`, are not stored, but follow from the instance.
+            let instances = match listed.is_none_or(|name| node_labels.has(name)) {
+                true => index.values(INSTANCE, has_job, self.from)?,
+                false => Vec::new(),
+            };
+            let members = instances
+                .iter()
+                .filter_map(|name| node_labels.by_instance().get(*name));
+            let Some(name) = listed else {
+                let stored = index.names(has_job, self.from)?.into_iter();
+                found.extend(
+                    stored
+                        .chain(members.flat_map(LabelSet::keys))
+                        .map(String::from),
+                );
+                continue;
+            };
+            let stored = index.values(name, has_job, self.from)?.into_iter();
+            let values = stored.chain(members.filter_map(|labels| labels.get(name)));
+            let matches = |value: &&str| match name {
+                NAME_LABEL => selector.matches_name(value),
+                _ => selector.matches_label(name, value),
+            };
+            found.extend(values.filter(matches).map(String::from));
+        }
+        Some(found)
+    }
+
     fn new(request: ListLabels) -> Result<ListNode, Error> {
         let mut selectors = Vec::new();
         for text in &request.selector {
@@ -250,6 +304,7 @@ impl ListNode {
             from: request.from.unwrap_or_default(),
             limit: limit.map_or(ENTRIES_MAX, |limit| ENTRIES_MAX.min(limit as usize)),
             replicas: false,
+            missing: None,
         })
     }
 }
@@ -268,27 +323,62 @@ pub(super) async fn serve_node(
         lister = blocking(move || lister.with_latest(&cx)).await?;
         lister.entries.reserve()?;
     }
-    let exposed = evaluator.held.exposed_instances(lister.request.from);
-    let copies = (!lister.request.replicas && !exposed.is_empty()).then(|| SeriesFilter {
-        targets: Some(exposed),
-        replicas: true,
+    if !worker.is_enabled() {
+        return Ok(lister.entries.all.into_iter().collect());
+    }
+
+    // This also gives the index time to learn of the samples that have just been published.
+    let own_host = SeriesFilter {
+        targets: Some(vec![cx.host.name()]),
         ..lister.filter.clone()
-    });
-    for filter in [lister.filter.clone()].into_iter().chain(copies) {
-        lister.listing = Listing::new(filter).since(lister.request.from, Duration::ZERO);
-        while worker.is_enabled() && !lister.listing.is_done() {
-            let _turn = worker.turn(from).await;
-            ((), lister) = worker.resume(lister, Lister::advance).await?;
-            lister.entries.reserve()?;
-        }
+    };
+    lister = lister.search(worker, cx.host.id(), own_host).await?;
+
+    for author in logs_to_list(&evaluator, &lister.request) {
+        let request = &lister.request;
+        let read = |index: &LabelIndex| request.find_in(index, &lister.labels);
+        let indexed = evaluator.held.with_labels(author, read);
+        tracing::debug!(%author, is_indexed = indexed.is_some(), "listing the labels of a log");
+        lister = match indexed {
+            None => {
+                cx.count("query.unindexed_lists", 1);
+                let filter = lister.filter.clone();
+                lister.search(worker, author, filter).await?
+            }
+            Some(metrics) if request.list == LabelListing::Metadata => {
+                lister.describe(worker, author, metrics).await?
+            }
+            Some(texts) => lister.with_texts(texts)?,
+        };
     }
     Ok(lister.entries.all.into_iter().collect())
+}
+
+/// Returns the authors of the logs in this node's store that `request` covers.
+fn logs_to_list(evaluator: &Evaluator, request: &ListNode) -> BTreeSet<NodeId> {
+    let mut authors = match request.replicas {
+        true => evaluator
+            .worker
+            .arrivals()
+            .borrow()
+            .keys()
+            .copied()
+            .collect(),
+        false => evaluator.held.exposed().borrow().clone(),
+    };
+    if let Some(missing) = request.missing.clone() {
+        let is_needed = needed_copies(evaluator, missing);
+        authors.retain(|author| is_needed(*author));
+    }
+    authors.insert(evaluator.cx.host.id());
+    authors
 }
 
 /// This node's progress in answering a [`ListNode`] request. The store is searched in steps: `listing` is the
 /// position reached, and `entries` has what was found so far.
 struct Lister {
     request: ListNode,
+    peer: NodeId,
     labels: NodeLabels,
     filter: SeriesFilter,
     listing: Listing,
@@ -309,17 +399,71 @@ impl Lister {
             listing: Listing::new(filter.clone()),
             entries: Entries::new(request.limit.min(ENTRIES_MAX), memory),
             request,
+            peer,
             labels,
             filter,
         }
     }
 
+    /// Adds the series of the log of `author` that match `filter`, by reading the keys of its pages.
+    async fn search(
+        mut self,
+        worker: &Worker,
+        author: NodeId,
+        filter: SeriesFilter,
+    ) -> Result<Lister, Error> {
+        let listing = Listing::new(filter).of_log(author);
+        self.listing = listing.since(self.request.from, Duration::ZERO);
+        while !self.listing.is_done() {
+            let _turn = worker.turn(self.peer).await;
+            ((), self) = worker.resume(self, Lister::advance).await?;
+            self.entries.reserve()?;
+        }
+        Ok(self)
+    }
+
+    /// Adds the metadata of those `metrics` that are not listed yet, from the log of `author`.
+    async fn describe(
+        self,
+        worker: &Worker,
+        author: NodeId,
+        mut metrics: Vec<String>,
+    ) -> Result<Lister, Error> {
+        metrics.retain(|name| !self.entries.all.contains_key(&Entry::Text(name.clone())));
+        if metrics.is_empty() {
+            return Ok(self);
+        }
+        let mut filter = self.filter.clone();
+        for selector in &mut filter.selectors {
+            *selector = selector.with_one_of(NAME_LABEL, metrics.iter().map(String::as_str));
+        }
+        self.search(worker, author, filter).await
+    }
+
+    fn with_texts(mut self, texts: Vec<String>) -> Result<Lister, Error> {
+        for text in texts {
+            self.entries.insert(Entry::Text(text), None);
+        }
+        self.entries.reserve()?;
+        Ok(self)
+    }
+
     /// Adds to `self.entries` the matching series that have a latest sample on this node's bus. Unlike the store, the
     /// bus has their help texts.
     fn with_latest(mut self, cx: &Context) -> Lister {
-        for point in cx.bus.select(&self.filter.selectors) {
+        let mut described = HashSet::new();
+        for point in &cx.bus.select(&self.filter.selectors) {
+            let metric = &point.series.key.metric;
+            if described.contains(metric) {
+                continue;
+            }
             let help = cx.bus.help(point.series.id).unwrap_or_default();
-            self.add(&point.series, &help);
+            if self.add(&point.series, &help)
+                && !help.is_empty()
+                && self.request.list == LabelListing::Metadata
+            {
+                described.insert(metric);
+            }
         }
         self
     }
@@ -349,7 +493,8 @@ impl Lister {
         Ok(())
     }
 
-    fn add(&mut self, series: &Series, help: &str) {
+    /// Adds a series if it is selected, and returns whether it is.
+    fn add(&mut self, series: &Series, help: &str) -> bool {
         let key = &series.key;
         if !self
             .request
@@ -357,12 +502,12 @@ impl Lister {
             .iter()
             .any(|selector| self.labels.matches(selector, key))
         {
-            return;
+            return false;
         }
         if self.request.list != LabelListing::Metadata {
             self.request
                 .add_labels(key, &self.labels, &mut self.entries);
-            return;
+            return true;
         }
         let metadata = MetricMetadata {
             metric: key.metric.clone(),
@@ -372,6 +517,7 @@ impl Lister {
         };
         self.entries
             .insert(Entry::Text(key.metric.clone()), Some(metadata));
+        true
     }
 }
 
