@@ -68,12 +68,30 @@ impl Comparison {
         format: fn(f64) -> String,
         target: Option<f64>,
     ) {
+        let verdict = target.map(|target| judge(&target.to_string(), own / other <= target));
+        self.add_row(name, [own, other], format, verdict.unwrap_or_default());
+    }
+
+    /// Adds a row whose target is met if peermon's cost is at most `margin` above the other's.
+    pub(crate) fn add_with_margin(
+        &mut self,
+        name: &str,
+        [own, other]: [f64; 2],
+        format: fn(f64) -> String,
+        margin: f64,
+    ) {
+        let verdict = judge(&format!("+{}", format(margin)), own <= other + margin);
+        self.add_row(name, [own, other], format, verdict);
+    }
+
+    fn add_row(
+        &mut self,
+        name: &str,
+        [own, other]: [f64; 2],
+        format: fn(f64) -> String,
+        verdict: String,
+    ) {
         let ratio = own / other;
-        let verdict = match target {
-            Some(target) if ratio <= target => format!("{target}: met"),
-            Some(target) => format!("{target}: **missed**"),
-            None => String::new(),
-        };
         self.0.rows.push(vec![
             name.into(),
             format(own),
@@ -86,6 +104,10 @@ impl Comparison {
     pub(crate) fn print(&self) {
         println!("\n{}\n\n{}", self.0.title, self.0.markdown());
     }
+}
+
+fn judge(target: &str, is_met: bool) -> String {
+    format!("{target}: {}", if is_met { "met" } else { "**missed**" })
 }
 
 pub(crate) fn percent(share: f64) -> String {

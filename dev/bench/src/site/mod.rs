@@ -11,16 +11,26 @@ use crate::{parse_seconds, rig, within};
 use anyhow::{Context, Result, ensure};
 use peermon_model::units::bytes;
 use peermon_testbed::{Listen, LoopbackCluster, Process, ReferenceServer};
-use queries::{Client, QUERIES};
+use queries::{Client, LISTS, QUERIES};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use targets::Site;
 
 /// The time that is measured after a daemon has been killed.
 const FAILURE_SPAN: Duration = Duration::from_mins(1);
+/// The time after the kill at which the cost should be normal again.
+const RECOVERY: Duration = Duration::from_mins(3);
+/// The range of a dashboard's queries.
+const RANGE: Duration = Duration::from_hours(1);
+/// The time in which every target has been scraped a few times.
+const FIRST_SCRAPES: Duration = Duration::from_secs(90);
+/// The two sides scrape at different moments, so the edges of an import or a failure can differ by a point.
+const POINTS_TOLERANCE: f64 = 0.02;
+/// A query should cost at most this many seconds of CPU time more than in Prometheus.
+const EXTRA_CPU_MAX: f64 = 0.05;
 /// The share of scrapes that each side must have recorded for the costs to be comparable.
 const RECORDED_MIN: f64 = 0.99;
 
@@ -29,11 +39,11 @@ pub(crate) struct Options {
     /// Numbers of targets, which run one after another
     #[arg(long, value_delimiter = ',', default_value = "50,200,800", value_parser = within(1..=2_000))]
     targets: Vec<usize>,
-    /// Seconds to measure for, which is also the range of the queries
-    #[arg(long, default_value_t = 240, value_parser = within(15..=86_400))]
+    /// Seconds to measure the steady state for; pages are merged every hour, so fewer misjudge the writes
+    #[arg(long, default_value_t = 3600, value_parser = within(15..=86_400))]
     seconds: usize,
-    /// Seconds before the measurement; --clickhouse needs 150, because an imported past is not exported
-    #[arg(long, default_value = "150", value_parser = parse_seconds)]
+    /// Seconds from the import to the steady state; queries also read an import for minutes after its end
+    #[arg(long, default_value = "660", value_parser = parse_seconds)]
     warm_up: Duration,
     /// Runs of each query, of which the median is reported
     #[arg(long, default_value_t = 11, value_parser = within(1..=1_000))]
@@ -54,7 +64,12 @@ pub(crate) fn run(peermon: &Path, options: &Options) -> Result<()> {
     let mut growth = Vec::new();
     for &count in &options.targets {
         let mut sides = Sides::start(peermon, &site, count)?;
-        std::thread::sleep(options.warm_up);
+        let steady_at = Instant::now() + options.warm_up;
+        std::thread::sleep(FIRST_SCRAPES);
+        let title = format!("{count} targets, over imported history");
+        compare_queries(&sides, &Client::new(RANGE, options.repeats)?, &title)?;
+
+        std::thread::sleep(steady_at.saturating_duration_since(Instant::now()));
         let (usages, client) = compare(&sides, options, count)?;
         growth.push((count, usages));
         if let Some(file) = &options.plot {
@@ -63,7 +78,7 @@ pub(crate) fn run(peermon: &Path, options: &Options) -> Result<()> {
         if options.clickhouse {
             clickhouse::run(&mut sides.cluster, &client, options.shard_outage)?;
         }
-        measure_failure(&mut sides, count, usages[0])?;
+        measure_failure(&mut sides, options, count, usages[0])?;
     }
     Ok(())
 }
@@ -128,7 +143,7 @@ impl Sides {
     }
 }
 
-/// Prints the table of one size. Returns the use of the daemons and of Prometheus, and a client for the measured period.
+/// Prints the tables of the steady state. Returns the use of the daemons and of Prometheus, and a client for the measured period.
 fn compare(sides: &Sides, options: &Options, count: usize) -> Result<([Usage; 2], Client)> {
     let daemons = rig::pids(&sides.cluster.daemons)?;
     let server = [sides.prometheus.process.id()];
@@ -137,7 +152,7 @@ fn compare(sides: &Sides, options: &Options, count: usize) -> Result<([Usage; 2]
     let [own, other, rest] = measure([&daemons, &server, &companions], duration)?;
     let usages = [own, other];
 
-    let client = Client::new(duration, options.repeats)?;
+    let client = Client::new(duration.min(RANGE), options.repeats)?;
     let [own_url, other_url] = sides.urls()?;
     let series = check_work(&client, &own_url, options, count)?;
     let expected = check_work(&client, &other_url, options, count)?;
@@ -162,42 +177,85 @@ fn compare(sides: &Sides, options: &Options, count: usize) -> Result<([Usage; 2]
         bytes,
         None,
     );
-    let queried = QUERIES.iter().try_for_each(|(name, query)| {
-        let own = client.query_range(&own_url, query, &daemons)?;
-        let other = client.query_range(&other_url, query, &server)?;
-        ensure!(
-            own.points() == other.points(),
-            "{query} has {} points instead of {}",
-            own.points(),
-            other.points()
-        );
-        table.add(
-            &format!("Query: {name}"),
-            [own.cpu_seconds, other.cpu_seconds],
-            milliseconds,
-            Some(1.0),
-        );
-        Ok(())
-    });
     table.print();
-    queried.map(|()| (usages, client))
+    compare_queries(
+        sides,
+        &client,
+        &format!("{count} targets, in a steady state"),
+    )?;
+    Ok((usages, client))
 }
 
-/// Kills a daemon, and prints what the next minute costs the others.
-fn measure_failure(sides: &mut Sides, count: usize, quiet: Usage) -> Result<()> {
-    sides.cluster.daemons.pop().context("no daemon")?.kill()?;
-    let [usage] = measure([&rig::pids(&sides.cluster.daemons)?], FAILURE_SPAN)?;
-    let mut table = Comparison::new("One daemon dies", "Before");
+/// Prints the CPU time of each query and list. It fails if the sides do not give about the same number of points.
+fn compare_queries(sides: &Sides, client: &Client, title: &str) -> Result<()> {
+    let daemons = rig::pids(&sides.cluster.daemons)?;
+    let server = [sides.prometheus.process.id()];
+    let [own_url, other_url] = sides.urls()?;
+
+    let mut costs = Vec::new();
+    for (name, query) in QUERIES {
+        let own = client.query_range(&own_url, query, &daemons)?;
+        let other = client.query_range(&other_url, query, &server)?;
+        let [points, expected] = [own.points(), other.points()];
+        ensure!(
+            points.abs_diff(expected) as f64 <= POINTS_TOLERANCE * expected as f64,
+            "{title}: {query} has {points} points instead of {expected}"
+        );
+        costs.push((format!("Query: {name}"), [own, other]));
+    }
+    for (name, path) in LISTS {
+        let own = client.list(&own_url, path, &daemons)?;
+        let other = client.list(&other_url, path, &server)?;
+        costs.push((format!("List: {name}"), [own, other]));
+    }
+
+    let mut table = Comparison::new(title, "Prometheus");
+    for (name, answers) in costs {
+        let seconds = answers.map(|answer| answer.cpu_seconds);
+        table.add_with_margin(&name, seconds, milliseconds, EXTRA_CPU_MAX);
+    }
+    table.print();
+    Ok(())
+}
+
+/// Kills a daemon, and prints what the others use in the next minute and after the takeover, and what queries then cost.
+fn measure_failure(sides: &mut Sides, options: &Options, count: usize, quiet: Usage) -> Result<()> {
+    let mut victim = sides.cluster.daemons.pop().context("no daemon")?;
+    let name = victim.spec().name.clone();
+    victim.kill()?;
+
+    let daemons = rig::pids(&sides.cluster.daemons)?;
+    let [takeover] = measure([&daemons], FAILURE_SPAN)?;
+    let [url, _] = sides.urls()?;
+    check_alerts(&Client::new(FAILURE_SPAN, 1)?, &url, count)?;
+    std::thread::sleep(RECOVERY - FAILURE_SPAN);
+    let later = measure([&daemons, &[sides.prometheus.process.id()]], FAILURE_SPAN)?;
+
+    let mut table = Comparison::new("One daemon dies", "The other");
+    let first = [takeover.cpu, quiet.cpu];
     table.add(
-        "CPU in the next minute",
-        [usage.cpu, quiet.cpu],
+        "CPU in the next minute, against before",
+        first,
         percent,
         Some(3.0),
     );
+    let later = later.map(|usage| usage.cpu);
+    table.add(
+        "CPU three minutes later, against Prometheus",
+        later,
+        percent,
+        Some(1.0),
+    );
     table.print();
 
-    let [url, _] = sides.urls()?;
-    check_alerts(&Client::new(FAILURE_SPAN, 1)?, &url, count)
+    let steady = Duration::from_secs(options.seconds as u64);
+    let mut client = Client::new(RANGE.min(steady + RECOVERY), options.repeats)?;
+    client.killed = Some(name);
+    compare_queries(
+        sides,
+        &client,
+        &format!("{count} targets, with a node down"),
+    )
 }
 
 fn check_alerts(client: &Client, url: &str, count: usize) -> Result<()> {

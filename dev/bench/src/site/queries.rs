@@ -31,10 +31,16 @@ pub(super) const QUERIES: [(&str, &str); 6] = [
         "total traffic",
         r#"sum(rate(node_network_receive_bytes_total{job="site"}[2m]))"#,
     ),
-    (
-        "series by host",
-        r#"count by (instance) ({job="site",__name__=~"node_.+"})"#,
-    ),
+    ("series by host", ALL_SERIES),
+];
+const ALL_SERIES: &str = r#"count by (instance) ({job="site",__name__=~"node_.+"})"#;
+/// Both programs need minutes for all series of a large site over a dashboard's range, so that query gets these seconds.
+const ALL_SERIES_SPAN: u64 = 60;
+/// The lists for which Grafana's query editor asks.
+pub(super) const LISTS: [(&str, &str); 3] = [
+    ("metrics", "label/__name__/values"),
+    ("labels", "labels"),
+    ("instances", "label/instance/values"),
 ];
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// A slow query is repeated less often.
@@ -50,6 +56,8 @@ pub(super) struct Client {
     start: u64,
     pub(super) end: u64,
     repeats: usize,
+    /// The name of a daemon that has been killed. Answers may warn about it.
+    pub(super) killed: Option<String>,
 }
 
 /// A response, and the median cost of repeating its request.
@@ -71,6 +79,7 @@ impl Client {
             start: end - span.as_secs(),
             end,
             repeats,
+            killed: None,
         })
     }
 
@@ -78,18 +87,28 @@ impl Client {
     pub(super) fn query_range(&self, url: &str, query: &str, pids: &[u32]) -> Result<Answer> {
         let url = format!(
             "{url}/api/v1/query_range?start={}&end={}",
-            self.start, self.end
+            self.start_of(query),
+            self.end
         );
-        self.repeat(&url, query, pids)
+        self.repeat_query(&url, query, pids)
+    }
+
+    /// Measures the request for one of [`LISTS`].
+    pub(super) fn list(&self, url: &str, path: &str, pids: &[u32]) -> Result<Answer> {
+        let url = format!("{url}/api/v1/{path}?start={}&end={}", self.start, self.end);
+        let answer = self.repeat(&url, &[], pids)?;
+        ensure!(answer.body["data"][0].is_string(), "{url} is empty");
+        Ok(answer)
     }
 
     /// Measures a query to peermon's own API, in which `source` chooses the store.
     pub(super) fn query_store(&self, url: &str, query: &str, source: &str) -> Result<Answer> {
         let url = format!(
             "{url}/api/v1/query?source={source}&from={}&to={}",
-            self.start, self.end
+            self.start_of(query),
+            self.end
         );
-        self.repeat(&url, query, &[])
+        self.repeat_query(&url, query, &[])
     }
 
     /// Returns the one value of a query at the end of the range.
@@ -102,36 +121,47 @@ impl Client {
             .parse()?)
     }
 
-    /// Returns a response, unless it has a warning.
+    /// Returns a response, unless it has an unexpected warning.
     pub(super) fn json(&self, url: &str, parameters: &[(&str, &str)]) -> Result<Value> {
         let body: Value = serde_json::from_slice(&self.get(url, parameters)?)?;
-        ensure!(body["warnings"][0].is_null(), "{url}: {}", body["warnings"]);
+        for warning in body["warnings"].as_array().into_iter().flatten() {
+            let is_about = |name: &String| warning.to_string().contains(name);
+            ensure!(self.killed.iter().any(is_about), "{url}: {warning}");
+        }
         Ok(body)
     }
 
-    fn repeat(&self, url: &str, query: &str, pids: &[u32]) -> Result<Answer> {
-        let step = rig::INTERVAL.as_secs().to_string();
-        let parameters = [("query", query), ("step", &step)];
-        let body = self
-            .json(url, &parameters)
-            .with_context(|| query.to_string())?;
+    fn start_of(&self, query: &str) -> u64 {
+        match query {
+            ALL_SERIES => self.start.max(self.end - ALL_SERIES_SPAN),
+            _ => self.start,
+        }
+    }
 
+    fn repeat_query(&self, url: &str, query: &str, pids: &[u32]) -> Result<Answer> {
+        let step = rig::INTERVAL.as_secs().to_string();
+        let answer = self.repeat(url, &[("query", query), ("step", &step)], pids);
+        let answer = answer.with_context(|| query.to_string())?;
+        ensure!(answer.points() > 0, "{url}: {query} is empty");
+        Ok(answer)
+    }
+
+    fn repeat(&self, url: &str, parameters: &[(&str, &str)], pids: &[u32]) -> Result<Answer> {
+        let body = self.json(url, parameters)?;
         let mut times = Vec::new();
         let mut costs = Vec::new();
         while times.len() < self.repeats && times.iter().sum::<f64>() < REPEAT_SECONDS_MAX {
             let before = cpu_seconds(pids)?;
             let started = Instant::now();
-            self.get(url, &parameters)?;
+            self.get(url, parameters)?;
             times.push(started.elapsed().as_secs_f64());
             costs.push(cpu_seconds(pids)? - before);
         }
-        let answer = Answer {
+        Ok(Answer {
             body,
             seconds: median(times),
             cpu_seconds: median(costs),
-        };
-        ensure!(answer.points() > 0, "{url}: {query} is empty");
-        Ok(answer)
+        })
     }
 
     pub(super) fn get(&self, url: &str, parameters: &[(&str, &str)]) -> Result<Vec<u8>> {

@@ -16,16 +16,18 @@ pub(super) const COUNT: usize = 20;
 /// The rules that fire for each faulty target.
 pub(super) const FIRING: usize = 2;
 
-/// The longest window of each metric, in minutes.
-const WINDOWS: [(&str, u64); 9] = [
+/// The longest window of each metric in a rule or a query, in minutes.
+const WINDOWS: [(&str, u64); 11] = [
     ("node_boot_time_seconds", 30),
     ("node_context_switches_total", 1440),
-    ("node_cpu_seconds_total", 5),
+    ("node_cpu_seconds_total", 60),
     ("node_disk_io_time_seconds_total", 5),
     ("node_filesystem_avail_bytes", 180),
     ("node_load5", 15),
+    ("node_memory_Active_bytes", 60),
     ("node_memory_MemFree_bytes", 1440),
-    ("node_network_receive_bytes_total", 5),
+    ("node_memory_MemTotal_bytes", 60),
+    ("node_network_receive_bytes_total", 60),
     ("node_network_transmit_drop_total", 10),
 ];
 /// The samples of each series in one request. Prometheus refuses those that are an hour behind its newest.
