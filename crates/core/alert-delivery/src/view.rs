@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The maximum number of unreachable peers that an episode lists. One returning peer is enough to refute it.
+/// The maximum number of unreachable peers that a provisional episode lists.
 const UNREACHABLE_PEERS_MAX: usize = 5;
 
 /// The cluster state and settings that all stages of delivery read during one step.
@@ -71,6 +71,11 @@ impl<'a> View<'a> {
     pub(crate) fn member_named(&self, name: &str) -> Option<&'a NodeEntry> {
         let by_name = self.by_name.get_or_init(|| self.snapshot.members_by_name());
         by_name.get(name).copied()
+    }
+
+    /// Returns whether at least as many members are unreachable as up.
+    pub(crate) fn is_minority(&self) -> bool {
+        self.minority_since.is_some()
     }
 
     pub(crate) fn is_up(&self, id: NodeId) -> bool {
@@ -239,11 +244,10 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the unreachable peers to list in an episode, or none if this node is not in a minority. These are lost
-    /// members whose return without a restart would show that this node had only been cut off. `member`, which the
-    /// alert is about, comes first if it is lost, followed by the most recently lost members.
+    /// Returns the unreachable peers that make an episode provisional, or none if this node is not in a minority.
+    /// `member`, which the alert is about, comes first if it is lost, followed by the most recently lost members.
     pub(crate) fn unreachable_peers(&self, member: Option<NodeId>) -> Vec<Sighting> {
-        if self.minority_since.is_none() {
+        if !self.is_minority() {
             return Vec::new();
         }
         let nodes = self.snapshot.table.nodes.iter();

@@ -181,7 +181,7 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
-    /// Replans all messages at the next step, because the end of a partition can refute the minority's episodes.
+    /// Replans all messages at the next step, because this node may no longer announce provisional episodes.
     pub fn handle_rejoin(&mut self) {
         self.next_round = Instant::ZERO;
     }
@@ -564,19 +564,11 @@ impl Delivery {
             .follow_links(|node| self.links.unreachable_for(view, node).is_some());
         self.links.follow_reinstalled(view, &self.roles, &self.log);
         self.opener.review(view, &mut self.log, outputs);
-        // If the cluster splits exactly in half, both halves are minorities, so the episodes of both would be refuted
-        // when the partition ends. If this half has its network and reaches a receiver, but cannot tell it yet, let it
-        // act as the majority: without unreachable peers, its episodes about members cannot be refuted, and are
-        // delivered later.
-        if view.minority_since.is_some()
-            && view.snapshot.is_half()
-            && !view.is_cut_off
-            && self
-                .notifiers
-                .values()
-                .any(|notifier| notifier.is_held_up(view))
-        {
-            self.opener.drop_unreachable_peers(view, &mut self.log);
+        // In an even split, no majority reports the partition. A half that reaches a receiver is not cut off itself, so its
+        // report must still be sent after the reunion.
+        let is_half = view.is_minority() && view.snapshot.is_half() && !view.is_cut_off;
+        if is_half && self.notifiers.values().any(|one| one.is_held_up(view)) {
+            self.opener.confirm_member_episodes(view, &mut self.log);
         }
         // Limit the number of each revoked node's alerts at every review, and not only in `handle_revoked`. A peer that
         // has not heard of the revocation can still relay that node's alerts.

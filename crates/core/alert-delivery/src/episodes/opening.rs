@@ -1,8 +1,8 @@
 //! Opens, updates and ends this node's episodes as the alerts of its rules change.
 //!
 //! A node in a minority cannot tell whether other nodes have failed or it is cut off itself. An episode that a
-//! partition could explain therefore lists some *unreachable peers*. If such a peer returns without having restarted,
-//! the episode is *refuted*.
+//! partition could explain is therefore *provisional*, until this node has found the others again and sees the alert
+//! still firing.
 //!
 //! # Invariants
 //!
@@ -79,10 +79,8 @@ struct Open {
     /// The longest completed period for which the alert was unmuted. It excludes the running period that began at
     /// `unmuted_since`.
     unmuted_before: Duration,
-    /// Since when this node has doubted that a partition caused the alert, because the partition has ended and the
-    /// alert still fires. If that lasts, [`Open::review_unreachable_peers`] treats the alert as real, and keeps the
-    /// episode from counting as refuted.
-    doubted_since: Option<Instant>,
+    /// For a provisional episode: since when this node has been out of the minority and has seen the alert firing.
+    confirming_since: Option<Instant>,
     /// The value of [`Opener::pass`], which counts the calls of [`Opener::follow_rules`], when the alert was last seen
     /// firing.
     pass: u64,
@@ -311,8 +309,8 @@ impl Opener {
         }
     }
 
-    /// Clears the unreachable peers of this node's open episodes about members, so that no peer can refute them.
-    pub(crate) fn drop_unreachable_peers(&mut self, view: &View<'_>, log: &mut Log) {
+    /// Makes this node's open episodes about members certain.
+    pub(crate) fn confirm_member_episodes(&mut self, view: &View<'_>, log: &mut Log) {
         let open = log
             .episodes_from(view.me())
             .filter(|episode| episode.is_open() && episode.kind == Kind::Member);
@@ -426,7 +424,7 @@ impl Opener {
         if candidate.could_fire_from_partition(view, &episode) {
             episode.unreachable_peers = view.unreachable_peers(member);
         }
-        tracing::debug!(episode = ?episode.id, labels = ?episode.alert.labels, kind = ?episode.kind, unreachable_peers = episode.unreachable_peers.len(), "opening an episode");
+        tracing::debug!(episode = ?episode.id, labels = ?episode.alert.labels, kind = ?episode.kind, is_provisional = episode.is_provisional(), "opening an episode");
         let mut open = Open::new(view, &episode);
         open.source = Some(Arc::clone(candidate.firing.alert));
         if !log.open(view.now(), episode) {
@@ -464,12 +462,12 @@ impl Open {
             id: episode.id,
 
             source: None,
-            is_from_minority: view.minority_since.is_some(),
+            is_from_minority: view.is_minority(),
             opened: view.now(),
             muting: None,
             unmuted_since: view.muting(episode).is_none().then(|| view.now()),
             unmuted_before: Duration::ZERO,
-            doubted_since: None,
+            confirming_since: None,
             pass: 0,
         }
     }
@@ -507,8 +505,11 @@ impl Open {
         let Firing {
             alert, is_observed, ..
         } = candidate.firing;
-        let unreachable_peers = self.review_unreachable_peers(view, candidate, episode);
-        let resends = resends || (self.is_from_minority && view.minority_since.is_none());
+        let is_provisional = match episode.is_provisional() {
+            true => !self.is_confirmed(view, candidate, episode),
+            false => self.has_minority_followed(view, candidate, episode),
+        };
+        let resends = resends || (self.is_from_minority && !view.is_minority());
         let is_new = self.source.as_ref().is_none_or(|source| {
             !Arc::ptr_eq(source, alert) && (resends || !differs_only_in_value(source, alert))
         });
@@ -525,7 +526,7 @@ impl Open {
         if !is_new
             && !may_differ
             && is_observed == episode.is_observed
-            && unreachable_peers.is_none()
+            && is_provisional == episode.is_provisional()
         {
             return None;
         }
@@ -533,10 +534,12 @@ impl Open {
         let mut revised = Episode {
             alert: candidate.outgoing(view),
             is_observed,
-            unreachable_peers: unreachable_peers
-                .unwrap_or_else(|| episode.unreachable_peers.clone()),
             ..episode.clone()
         };
+        if is_provisional != episode.is_provisional() {
+            tracing::debug!(episode = ?episode.id, is_provisional, "an episode has become provisional or certain");
+            revised.unreachable_peers = view.unreachable_peers(candidate.firing.member);
+        }
         if alert.since != episode.alert.since {
             Arc::make_mut(&mut revised.alert).since = episode.alert.since;
         }
@@ -544,42 +547,43 @@ impl Open {
             candidate.describe(view, &mut revised);
         }
         self.source = Some(Arc::clone(alert));
-        self.is_from_minority = view.minority_since.is_some();
+        self.is_from_minority = view.is_minority();
         Some(revised)
     }
 
-    /// Returns a replacement for the episode's `unreachable_peers`, or `None` to keep them. There are two cases. If
-    /// this node found itself in a minority just after opening the episode, the partition may have caused the alert, so
-    /// peers are added. If the alert keeps firing after a partition has ended, it is real, so the peers that would
-    /// refute it are removed.
-    fn review_unreachable_peers(
+    /// Returns whether the alert of a provisional `episode` is real: this node is no longer in a minority, and the alert
+    /// has kept firing for long enough that a false alarm would have cleared.
+    fn is_confirmed(
         &mut self,
         view: &View<'_>,
         candidate: &Candidate<'_>,
         episode: &Episode,
-    ) -> Option<Vec<Sighting>> {
-        let now = view.now();
-        let is_due = if episode.unreachable_peers.is_empty() {
-            let is_recent = |since| since - self.opened < SAME_CAUSE && since >= self.opened;
-            // Add peers only if the episode fired recently, and after this node started (`view.uptime`). A starting
-            // node is in a minority until it finds its peers, and that cannot have caused an episode from before the
-            // start.
-            view.minority_since.is_some_and(is_recent)
-                && view.snapshot.wall.since(episode.fired) < (2 * SAME_CAUSE).min(view.uptime)
-                && candidate.could_fire_from_partition(view, episode)
-        } else {
-            let is_outdated = candidate.firing.active_for.is_some()
-                && (view.minority_since.is_none() || episode.is_refuted(view.snapshot.table));
-            let wait = match episode.kind {
-                Kind::Target | Kind::Own => candidate.time_to_next_result(view),
-                _ => SETTLE,
-            };
-            self.doubted_since = is_outdated.then(|| self.doubted_since.unwrap_or(now));
-            self.doubted_since
-                .take_if(|since| now - *since >= wait)
-                .is_some()
+    ) -> bool {
+        if view.is_minority() || candidate.firing.active_for.is_none() {
+            self.confirming_since = None;
+            return false;
+        }
+        let wait = match episode.kind {
+            Kind::Target | Kind::Own => candidate.time_to_next_result(view),
+            _ => SETTLE,
         };
-        is_due.then(|| view.unreachable_peers(candidate.firing.member))
+        view.now() - *self.confirming_since.get_or_insert(view.now()) >= wait
+    }
+
+    /// Returns whether this node found itself in a minority just after it opened `episode`. A rule can notice a partition
+    /// sooner than gossip does.
+    fn has_minority_followed(
+        &self,
+        view: &View<'_>,
+        candidate: &Candidate<'_>,
+        episode: &Episode,
+    ) -> bool {
+        let is_recent = |since| since - self.opened < SAME_CAUSE && since >= self.opened;
+        // A starting node is in a minority until it finds its peers, which cannot have caused an episode from before the
+        // start.
+        view.minority_since.is_some_and(is_recent)
+            && view.snapshot.wall.since(episode.fired) < (2 * SAME_CAUSE).min(view.uptime)
+            && candidate.could_fire_from_partition(view, episode)
     }
 }
 

@@ -4,7 +4,7 @@ use peermon_alert_rules::query::episode_id::EpisodeId;
 use peermon_alert_rules::support::size::{alert_size, text_size};
 use peermon_alert_rules::tracking::describe::Cause;
 use peermon_api::Alert;
-use peermon_model::{Incarnation, NodeEntry, NodeId, Snapshot, Timestamp};
+use peermon_model::{NodeEntry, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -63,8 +63,8 @@ pub(crate) struct Episode {
     pub(crate) fired: Timestamp,
     /// Whether the origin still evaluates the alert with current data.
     pub(crate) is_observed: bool,
-    /// Some members that the origin could not reach, if it was in a minority and a partition could explain the alert.
-    /// See [`Episode::is_refuted`].
+    /// Some members that the origin could not reach, if the episode [is provisional](Episode::is_provisional), and
+    /// otherwise empty. Only peermon 1.0 reads who they are.
     #[serde(default, skip_serializing_if = "Vec::is_empty", rename = "witnesses")]
     pub(crate) unreachable_peers: Vec<Sighting>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -150,19 +150,6 @@ impl Sighting {
             incarnation: node.record.incarnation.0,
         }
     }
-
-    /// Returns whether `node` is the member of this sighting, and has been running ever since `time`.
-    fn has_kept_running(self, node: &NodeEntry, time: Timestamp) -> bool {
-        let Incarnation(present) = node.record.incarnation;
-        // A sighting has incarnation 0 if the member was known only from the roster, so the two incarnations cannot be
-        // compared. An incarnation is also a start time in Unix seconds, so check instead that the member started
-        // before `time`.
-        let is_same_run = match self.incarnation {
-            0 => f64::from(present) < time.as_seconds(),
-            seen => seen == present,
-        };
-        node.state.is_live() && is_same_run
-    }
 }
 
 impl Episode {
@@ -175,43 +162,10 @@ impl Episode {
         self.version == 0 && !self.is_observed
     }
 
-    /// Returns whether one of `unreachable_peers` is back without having restarted. That shows that a partition had cut
-    /// off the origin, so the episode is a false alarm.
-    pub(crate) fn is_refuted(&self, table: &Snapshot) -> bool {
-        self.returned_peers(table) > 0
-    }
-
-    /// Returns whether this episode is open, and at most one peer refutes it. That peer may have been suspended or
-    /// unplugged itself, and only the next poll shows whether the alert is real.
-    pub(crate) fn may_be_real(&self, table: &Snapshot) -> bool {
-        self.is_open() && self.returned_peers(table) <= 1
-    }
-
-    /// Counts the `unreachable_peers` that are back without having restarted.
-    fn returned_peers(&self, table: &Snapshot) -> usize {
-        let has_returned = |peer: &&Sighting| {
-            let node = table.node(&peer.node);
-            node.is_some_and(|node| peer.has_kept_running(node, self.alert.since))
-        };
-        self.unreachable_peers.iter().filter(has_returned).count()
-    }
-
-    /// Returns whether this episode is a false alarm, and `other`, an open episode of the same alert, is a real one that
-    /// receivers must be told of as new. `now` is the agreed time.
-    ///
-    /// An overlapping episode is new only if it fired while this episode's origin was cut off, and later than this one.
-    /// Otherwise it confirms this episode. For example, one of two nodes is suspended, which the other cannot tell from
-    /// a partition. On its return, it takes over a target that is still down.
-    pub(crate) fn is_replaced_by(&self, other: &Episode, table: &Snapshot, now: Timestamp) -> bool {
-        let peers = self.unreachable_peers.iter().map(|peer| &peer.node);
-        let reunited_for = peers
-            .chain([&self.id.origin])
-            .filter_map(|id| table.node(id).filter(|node| node.state.is_live()))
-            .map(|node| node.in_state)
-            .min();
-        let has_fired_apart = self.fired < other.fired
-            && reunited_for.is_some_and(|time| now.since(other.fired) > time + SAME_TIME);
-        self.is_refuted(table) && (has_fired_apart || !self.is_same_event(other))
+    /// Returns whether a partition could explain the alert: the origin recorded it in a minority, and has not seen it
+    /// still firing since it found the other nodes again.
+    pub(crate) fn is_provisional(&self) -> bool {
+        !self.unreachable_peers.is_empty()
     }
 
     /// Returns whether `other`, an episode of the same alert, overlaps this episode and so records the same event. Two
@@ -227,10 +181,10 @@ impl Episode {
             && starts_within(other, self)
     }
 
-    /// Returns whether an end of `other` would also end this episode, because both record the same event. If `other`
-    /// lists unreachable peers, it does not count: its origin was in a minority and may have lacked data.
+    /// Returns whether an end of `other` would also end this episode, because both record the same event. A provisional
+    /// episode ends no other, because its origin may have lacked data.
     pub(crate) fn is_ended_by(&self, other: &Episode) -> bool {
-        self.is_same_event(other) && other.unreachable_peers.is_empty()
+        self.is_same_event(other) && !other.is_provisional()
     }
 
     /// Merges two copies of one episode. The result has the origin's fields from the higher version, the earlier of the

@@ -82,8 +82,8 @@ pub enum Note {
 /// Why an episode is not sent to a receiver that it was owed to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// A minority recorded the episode, and the end of the partition showed it to be a false alarm.
-    Refuted,
+    /// A partition could explain the episode, which ended before a node on that side had announced it.
+    Provisional,
     /// The episode's origin was revoked.
     Revoked,
     /// A silence now covers the alert.
@@ -105,7 +105,7 @@ impl DropReason {
     /// because ...".
     pub fn describe(self) -> &'static str {
         match self {
-            DropReason::Refuted => "only a part of the cluster that was cut off saw it",
+            DropReason::Provisional => "only a part of the cluster that was cut off saw it",
             DropReason::Revoked => "its node was revoked",
             DropReason::Silenced => "a silence covers it",
             DropReason::Muted => "it was inhibited or muted by a time interval until it ended",
@@ -120,7 +120,10 @@ impl DropReason {
     pub fn is_loss(self) -> bool {
         !matches!(
             self,
-            DropReason::Refuted | DropReason::Revoked | DropReason::Silenced | DropReason::Muted
+            DropReason::Provisional
+                | DropReason::Revoked
+                | DropReason::Silenced
+                | DropReason::Muted
         )
     }
 }

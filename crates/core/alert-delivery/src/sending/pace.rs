@@ -146,7 +146,7 @@ impl PathCheck {
 
     /// Returns whether other nodes may be running out of this node's sight.
     fn applies(&self, view: &View<'_>) -> bool {
-        if view.minority_since.is_some() {
+        if view.is_minority() {
             return true;
         }
         let has_waited = self.unreachable_since.is_none() && view.now() >= self.open.start;
@@ -158,7 +158,7 @@ impl PathCheck {
 
     /// Notes that the receiver did not answer a message, which matters only if this node may have lost its network.
     pub(crate) fn handle_unanswered_message(&mut self, view: &View<'_>) {
-        if view.minority_since.is_some() {
+        if view.is_minority() {
             self.handle_unreachable(view.now());
         } else if view.is_cut_off {
             tracing::debug!(

@@ -9,10 +9,11 @@
 //! - The records that several nodes have of one event give one message.
 //! - Every message about an episode has the start time that was first announced, because receivers tell episodes apart
 //!   by their start times.
+//! - Only a node in a minority is the first to announce a provisional episode.
 
 use super::groups::Groups;
 use super::notice::Notice;
-use crate::log::episode::{End, EndReason, Episode, Kind};
+use crate::log::episode::{End, Episode, Kind};
 use crate::log::{Certainty, Entry, Log, LogItem};
 use crate::protocol::output::DropReason;
 use crate::replication::sync::Links;
@@ -20,16 +21,13 @@ use crate::routing::{Destination, ResolvedRoute};
 use crate::settings::inhibitions::Inhibitions;
 use crate::view::View;
 use peermon_alert_rules::query::episode_id::EpisodeId;
-use peermon_alert_rules::tracking::describe::{Cause, HELD_BECAUSE};
+use peermon_alert_rules::tracking::describe::HELD_BECAUSE;
 use peermon_model::Timestamp;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the message about an ended, unannounced episode is delayed if a minority recorded the episode. One of its
-/// unreachable peers may return in that time and refute it.
-const UNREACHABLE_PEERS_WAIT: Duration = Duration::from_secs(15);
 /// How long an ended episode waits for other nodes' episodes of the same event to end too. If one is still open after
 /// this time, the ended episode is settled without a message, and the open one represents the event.
 const HANDOVER_WAIT: Duration = Duration::from_secs(20);
@@ -76,7 +74,7 @@ struct Records<'a> {
     entry: Option<&'a LogItem<Entry>>,
     /// The episode that the receiver may count as firing.
     announced: Option<&'a Episode>,
-    /// The open episodes, without those that the end of a partition has refuted.
+    /// The open episodes, without those that [are withheld](Planner::is_withheld).
     open: Vec<&'a Episode>,
     /// The ended episodes that are not settled for this receiver: the announced episode first, then by end time.
     ended: Vec<&'a LogItem<Episode>>,
@@ -204,7 +202,9 @@ impl<'a> Planner<'a, '_> {
         Records {
             entry,
             announced,
-            open: open.filter(|episode| !self.is_refuted(episode)).collect(),
+            open: open
+                .filter(|one| !self.is_withheld(one, announced))
+                .collect(),
             ended,
         }
     }
@@ -217,19 +217,12 @@ impl<'a> Planner<'a, '_> {
             let announced = records.announced.filter(|a| a.id == episode.id);
             let age = self.view.now() - item.changed;
 
-            if announced.is_none() && !episode.unreachable_peers.is_empty() {
-                if self.is_refuted(episode) {
-                    let is_told = records.announced.is_some()
-                        || records
-                            .entry
-                            .is_some_and(|item| item.value.has_resolved(episode));
-                    let is_dropped = self.is_owed(episode) && !is_told;
-                    plan.settled
-                        .push((episode.id, is_dropped.then_some(DropReason::Refuted)));
-                    continue;
-                } else if age < UNREACHABLE_PEERS_WAIT {
-                    continue;
-                }
+            if self.is_withheld(episode, records.announced) {
+                let is_told = records.announced.is_some() || records.has_resolved(episode);
+                let is_dropped = self.is_owed(episode) && !is_told;
+                plan.settled
+                    .push((episode.id, is_dropped.then_some(DropReason::Provisional)));
+                continue;
             }
             if let Some(successor) = records.open.iter().find(|o| episode.is_same_event(o)) {
                 let is_told = records.is_confirmed()
@@ -257,7 +250,7 @@ impl<'a> Planner<'a, '_> {
     }
 
     /// Returns `episode` together with other origins' episodes of the same event, which are removed from `remaining`.
-    /// Takes at most one episode per origin, and skips refuted ones.
+    /// Takes at most one episode per origin, and skips withheld ones.
     fn take_copies(
         &self,
         episode: &'a Episode,
@@ -266,7 +259,7 @@ impl<'a> Planner<'a, '_> {
         let mut copies = vec![episode];
         remaining.retain(|LogItem { value, .. }| {
             let is_copy = episode.is_same_event(value)
-                && !self.is_refuted(value)
+                && !self.is_withheld(value, None)
                 && copies.iter().all(|copy| copy.id.origin != value.id.origin);
             copies.extend(is_copy.then_some(value));
             !is_copy
@@ -282,10 +275,7 @@ impl<'a> Planner<'a, '_> {
         records: &Records<'a>,
         copies: &[&Episode],
     ) -> Result<(), Option<DropReason>> {
-        let is_resolved = records
-            .entry
-            .is_some_and(|item| item.value.has_resolved(copies[0]));
-        if is_resolved || !copies.iter().any(|copy| self.is_owed(copy)) {
+        if records.has_resolved(copies[0]) || !copies.iter().any(|copy| self.is_owed(copy)) {
             Err(None)
         } else if copies
             .iter()
@@ -309,13 +299,7 @@ impl<'a> Planner<'a, '_> {
     /// to the receiver, or one of `copies` if none was.
     fn resolution(&self, known: &Episode, copies: &[&Episode]) -> Notice {
         let ends = copies.iter().filter_map(|copy| copy.end.as_ref());
-        let mut end = ends.max_by_key(|end| end.time).cloned();
-        if let Some(end) = end
-            .as_mut()
-            .filter(|_| copies.iter().all(|c| self.is_refuted(c)))
-        {
-            end.reason.get_or_insert(EndReason::Known(Cause::CutOff));
-        }
+        let end = ends.max_by_key(|end| end.time).cloned();
         // As in Alertmanager, a resolution shows the alert's last value. Take the annotations and message, which
         // contain that value, from the last episode in `copies` that is marked as observed.
         let mut alert = Arc::clone(&known.alert);
@@ -354,17 +338,8 @@ impl<'a> Planner<'a, '_> {
             )
         });
         let current = records.announced.filter(|announced| {
-            let episode = self.log.episode(&announced.id);
-            // A real episode must not inherit the start time of a false alarm, so it is announced as new.
-            let is_replaced = |episode: &Episode| {
-                let snapshot = self.view.snapshot;
-                candidate
-                    .is_some_and(|real| episode.is_replaced_by(real, snapshot.table, snapshot.wall))
-            };
-            episode.is_some_and(|episode| {
-                episode.alert.id == announced.alert.id
-                    && !episode.settled.contains(self.receiver)
-                    && !is_replaced(episode)
+            self.log.episode(&announced.id).is_some_and(|episode| {
+                episode.alert.id == announced.alert.id && !episode.settled.contains(self.receiver)
             })
         });
 
@@ -384,15 +359,12 @@ impl<'a> Planner<'a, '_> {
         }
     }
 
-    /// Returns the time from which the `group_wait` of the open `episode` counts. If `episode` confirms another node's
-    /// episode that a returning peer has put in doubt, the wait began with that one.
+    /// Returns when any node first saw the event of the open `episode`. Its `group_wait` counts from then.
     fn first_fired(&self, episode: &Episode) -> Timestamp {
-        let table = self.view.snapshot.table;
         self.log
             .episodes_of(&episode.alert.id)
             .map(|item| &item.value)
-            .filter(|other| other.may_be_real(table) && other.is_refuted(table))
-            .filter(|other| episode.is_same_event(other))
+            .filter(|other| other.is_open() && episode.is_same_event(other))
             .fold(episode.fired, |time, other| time.min(other.fired))
     }
 
@@ -425,32 +397,30 @@ impl<'a> Planner<'a, '_> {
         }
     }
 
+    /// Returns whether the open `episode` may be reported as firing now.
     fn may_announce(&self, records: &Records<'a>, episode: &Episode) -> bool {
-        // An open episode is outdated, and is not announced, if its event may already be over. For example, its origin
-        // recorded that a member was down and then died itself, so it could not record the member's return.
-        let is_outdated = || {
-            let is_resolved = records
-                .entry
-                .is_some_and(|item| item.value.has_resolved(episode));
-            match self.is_observed(episode) {
-                true => {
-                    is_resolved
-                        && matches!(episode.kind, Kind::Target | Kind::Cluster)
-                        && records.announced.is_none()
-                        && self.was_just_resolved(records)
-                }
-                false => {
-                    is_resolved || episode.kind == Kind::Member || records.has_recovered(episode)
-                }
-            }
-        };
         let origin = episode.id.origin;
         self.route(episode).is_some()
             && (self.view.is_up(origin) || self.links.has_followed(origin))
             && self.view.is_listed(episode)
-            && !is_outdated()
+            && !self.may_be_over(records, episode)
             && self.view.muting(episode).is_none()
             && !self.is_inhibited(episode)
+    }
+
+    /// Returns whether the event of the open `episode` may have ended although its origin has not said so.
+    fn may_be_over(&self, records: &Records<'a>, episode: &Episode) -> bool {
+        if !self.is_observed(episode) {
+            // For example, the origin recorded that a member was down and then died itself, so it could not record the
+            // member's return.
+            return records.has_resolved(episode)
+                || episode.kind == Kind::Member
+                || records.has_recovered(episode);
+        }
+        matches!(episode.kind, Kind::Target | Kind::Cluster)
+            && records.has_resolved(episode)
+            && records.announced.is_none()
+            && self.was_just_resolved(records)
     }
 
     fn is_reminder_due(&self, records: &Records<'a>, episode: &Episode) -> bool {
@@ -504,12 +474,24 @@ impl<'a> Planner<'a, '_> {
         end.is_some_and(|end| end.owed.contains(self.receiver)) && self.route(episode).is_some()
     }
 
-    fn is_refuted(&self, episode: &Episode) -> bool {
-        episode.is_refuted(self.view.snapshot.table)
+    /// Returns whether the receiver must not hear of `episode` from this node. Only the minority that recorded a provisional
+    /// episode may announce it. Other nodes would see a real alert themselves. `announced` is the episode that the receiver
+    /// may count as firing, which is never withheld.
+    fn is_withheld(&self, episode: &Episode, announced: Option<&Episode>) -> bool {
+        let is_of_own_minority = self.view.is_minority() && self.view.is_up(episode.id.origin);
+        episode.is_provisional()
+            && !is_of_own_minority
+            && announced.is_none_or(|announced| announced.id != episode.id)
     }
 }
 
 impl Records<'_> {
+    /// Returns whether the receiver was told of the end of the event that `episode` records.
+    fn has_resolved(&self, episode: &Episode) -> bool {
+        self.entry
+            .is_some_and(|item| item.value.has_resolved(episode))
+    }
+
     /// Returns whether the receiver certainly counts the alert as firing.
     fn is_confirmed(&self) -> bool {
         let certainty = self.entry.map(|item| item.value.certainty);

@@ -111,13 +111,11 @@ pub enum Cause {
     NodeRevoked,
     /// The alert's node is no longer in the cluster table.
     NodeUnlisted,
-    /// The alert was raised in a part of the cluster that was cut off from the rest.
-    CutOff,
 }
 
 impl Cause {
     /// All variants.
-    pub const ALL: [Cause; 11] = [
+    pub const ALL: [Cause; 10] = [
         Cause::MissingData,
         Cause::MissingNode,
         Cause::Limit,
@@ -128,7 +126,6 @@ impl Cause {
         Cause::NodeForgotten,
         Cause::NodeRevoked,
         Cause::NodeUnlisted,
-        Cause::CutOff,
     ];
 
     /// Returns the text that completes the phrase "closed because" in an alert's message. The alert log stores a cause
@@ -145,7 +142,6 @@ impl Cause {
             Cause::NodeForgotten => "its node was forgotten",
             Cause::NodeRevoked => "its node was revoked",
             Cause::NodeUnlisted => "its node is no longer listed",
-            Cause::CutOff => "it was seen from a part of the cluster that was cut off",
         }
     }
 }

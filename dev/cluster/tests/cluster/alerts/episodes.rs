@@ -100,7 +100,7 @@ fn minority_sends_nothing_after_the_partition_and_says_what_it_dropped() {
 
 #[test]
 #[ignore = "system: slow simulation"]
-fn survivors_report_a_majority_that_was_really_down_during_an_outage() {
+fn minority_records_what_it_could_not_send_about_a_majority_that_was_really_down() {
     run(5, async |sim| {
         sim.receiver().is_down = true;
         (0..3).for_each(|host| sim.crash(host));
@@ -110,8 +110,10 @@ fn survivors_report_a_majority_that_was_really_down_during_an_outage() {
         sim.receiver().is_down = false;
         pass(40).await;
 
-        let told = Vec::from_iter(sim.notices().map(|notice| notice.key));
-        assert_eq!(told, Vec::from_iter(sim.keys("node-down", 0..3)));
+        let dropped = sim.recorded("alert.dropped").await;
+        for key in sim.keys("node-down", 0..3) {
+            assert!(dropped.contains(&key), "{dropped:?}");
+        }
     });
 }
 
