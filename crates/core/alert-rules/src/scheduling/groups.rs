@@ -16,10 +16,11 @@
 //!
 //! `docs/internals/alert-state.md` lists the steps.
 
+use super::progress::{Completeness, Progress};
 use super::sharing::{Overlap, Sharing};
 use crate::cluster::snapshot::NodeSnapshot;
 use crate::definition::compiled::series_group::SeriesGroup;
-use crate::definition::compiled::{CompiledRule, QUERY_INTERVAL, Scope};
+use crate::definition::compiled::{CompiledRule, Scope};
 use crate::evaluation::buffer::Buffered;
 use crate::evaluation::context::EvalContext;
 use crate::evaluation::gap::HOLD_MAX;
@@ -30,10 +31,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// If a target takes longer than this to answer, its previous poller may have finished a scrape after the takeover had
-/// read the windows.
-const SLOW_POLL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct SeriesGroups {
@@ -54,51 +51,6 @@ pub(crate) struct SeriesGroups {
     /// Whether any series group needs a query, now or later.
     has_work: bool,
     buffered: Buffered,
-}
-
-/// How this node evaluates one series group, and the state of the group's takeover.
-#[derive(Debug, Default)]
-pub(crate) struct Progress {
-    /// The number of the group's selected series on the bus.
-    series: usize,
-    /// The group's jobs that this node records.
-    jobs: BTreeSet<String>,
-    pub(crate) producer: Option<Principal>,
-    pub(crate) can_move: bool,
-    /// Whether another node records series of this group that the rule may select.
-    pub(crate) is_shared: bool,
-    /// Whether it is certain that `is_shared` is correct. False while this node waits for a peer to list the jobs that
-    /// the peer records.
-    is_certain: bool,
-    /// Whether the group has had a selected series from a producer other than the host or the daemon.
-    has_other_producer: bool,
-    /// Whether the group's windows are read from the store, because they do not fit in the buffer.
-    pub(crate) is_from_store: bool,
-    /// Since when the group has had no selected series on the bus.
-    empty_since: Option<Timestamp>,
-    /// Whether the group is evaluated by queries instead of this node's own samples.
-    pub(crate) by_query: bool,
-    /// The time up to which queries have evaluated the group.
-    pub(crate) evaluated: Timestamp,
-    /// The tick that was due when this node last asked for a query of the group. It keeps the scheduled query from
-    /// running twice for one tick.
-    asked: Option<Timestamp>,
-    is_in_query: bool,
-    takeover: Option<Takeover>,
-    /// Whether the group counts as new on this node, so that the next [`SeriesGroups::review`] starts its takeover.
-    /// Set, for example, by [`SeriesGroups::take`], and when this node begins to record one of the group's jobs.
-    is_new: bool,
-    /// Whether a job of the group has moved to another node since the last [`SeriesGroups::review`].
-    has_left: bool,
-    /// When the first poll of a job that has moved here began, if it has ended since the last [`SeriesGroups::review`].
-    first_poll: Option<Timestamp>,
-}
-
-/// An unfinished takeover: the history of a series group has not been read completely yet.
-#[derive(Clone, Copy, Debug)]
-struct Takeover {
-    since: Timestamp,
-    retry_at: Option<Timestamp>,
 }
 
 /// Which kinds of query (takeover or scheduled evaluation) a rule may start in the current step.
@@ -154,7 +106,7 @@ impl SeriesGroups {
         let was_awaited = self.stop_awaiting(&group, job);
         let progress = self.all.entry(group).or_default();
         if was_awaited {
-            progress.first_poll = Some(point.time);
+            progress.news.first_poll = Some(point.time);
         }
         progress.series = progress.series + usize::from(is_selected && !point.is_end())
             - usize::from(is_selected && has_ended);
@@ -163,12 +115,12 @@ impl SeriesGroups {
         // A "moved" end marker normally means that another node now polls the target. The exception is a series whose
         // producer supplies the timestamps (`has_own_time`): it gets that marker whatever ended it.
         if point.is_moved() && can_move && !series.has_own_time {
-            progress.has_left = true;
-            progress.is_new |= is_selected;
+            progress.news.has_left = true;
+            progress.news.is_new |= is_selected;
             progress.jobs.remove(job);
         } else if !has_ended {
-            progress.has_left = false;
-            progress.is_new |= progress.jobs.insert(job.into());
+            progress.news.has_left = false;
+            progress.news.is_new |= progress.jobs.insert(job.into());
             progress.can_move |= can_move;
             progress.producer = series.producer.as_ref().map(Principal::owner);
         }
@@ -180,7 +132,7 @@ impl SeriesGroups {
     /// group as one that another node can take over.
     pub(crate) fn take(&mut self, group: SeriesGroup, can_move: bool) {
         let progress = self.all.entry(group).or_default();
-        progress.is_new = true;
+        progress.news.is_new = true;
         progress.can_move |= can_move;
         self.reviewed = None;
     }
@@ -210,7 +162,7 @@ impl SeriesGroups {
         if is_awaited {
             let progress = self.all.entry(group.clone()).or_default();
             if progress.jobs.insert(job.into()) {
-                progress.has_left = false;
+                progress.news.has_left = false;
                 self.awaited
                     .entry(group.clone())
                     .or_default()
@@ -252,13 +204,13 @@ impl SeriesGroups {
     pub(crate) fn take_all(&mut self) {
         self.all
             .values_mut()
-            .for_each(|progress| progress.is_new = true);
+            .for_each(|progress| progress.news.is_new = true);
         self.reviewed = None;
     }
 
     pub(crate) fn leave(&mut self, group: &SeriesGroup) {
         if let Some(progress) = self.all.get_mut(group) {
-            progress.has_left = true;
+            progress.news.has_left = true;
             self.reviewed = None;
         }
     }
@@ -324,20 +276,19 @@ impl SeriesGroups {
 
         for (group, progress) in &mut self.all {
             let is_local = eval.rule.scope() == Scope::Local;
-            let was_shared = progress.is_shared;
+            let was_shared = progress.is_shared();
             let overlap = match is_local {
-                true => sharing.overlap(eval, group, progress.can_move && progress.series > 0),
+                true => sharing.overlap(eval, group, progress.can_move && progress.has_series()),
                 false => Overlap::Shared,
             };
             let is_own = group.instance == eval.snapshot.name && !progress.can_move;
-            progress.follow_buffer(eval, self.buffered, is_own);
-            progress.update(eval, overlap, is_own);
+            let has_left = progress.news.has_left;
+            progress.review(eval, overlap, self.buffered, is_own);
 
-            let has_left = std::mem::take(&mut progress.has_left);
-            if progress.series == 0
-                && !self.awaited.contains_key(group)
-                && (has_left || (progress.is_shared && is_local && !is_own))
-            {
+            let is_recorded_elsewhere = progress.is_shared() && is_local && !is_own;
+            let has_nothing = !progress.has_series() && !self.awaited.contains_key(group);
+            let has_lost_series = has_left || (progress.is_shared() && !was_shared);
+            if has_nothing && (has_left || is_recorded_elsewhere) {
                 tracing::debug!(
                     rule = eval.rule.name(),
                     ?group,
@@ -348,10 +299,7 @@ impl SeriesGroups {
                 review.released.insert(group.clone());
                 let is_polled = !has_left && progress.can_move && !progress.jobs.is_empty();
                 self.left_to_others.extend(is_polled.then(|| group.clone()));
-            } else if progress.by_query
-                && !is_own
-                && (has_left || (progress.is_shared && !was_shared))
-            {
+            } else if has_lost_series && progress.by_query() && !is_own {
                 review.outdated.insert(group.clone());
             }
         }
@@ -373,7 +321,7 @@ impl SeriesGroups {
             && self
                 .all
                 .values()
-                .any(|progress| progress.by_query || progress.takeover.is_some());
+                .any(|progress| progress.by_query() || progress.is_taking());
         if self.is_querying || !self.has_work {
             return None;
         }
@@ -394,13 +342,7 @@ impl SeriesGroups {
         }
         let is_due = |progress: &Progress| match is_takeover {
             true => progress.is_takeover_due(now),
-            false => {
-                progress.by_query
-                    && !progress.is_waiting()
-                    && progress
-                        .asked
-                        .map_or(progress.is_certain, |asked| asked != tick)
-            }
+            false => progress.is_query_due(tick),
         };
         let mut due = Vec::from_iter(self.all.iter_mut().filter(|(_, progress)| is_due(progress)));
         if is_takeover {
@@ -409,7 +351,7 @@ impl SeriesGroups {
         let evaluated = due
             .iter()
             .map(|(_, progress)| {
-                if progress.by_query {
+                if progress.by_query() {
                     progress.evaluated
                 } else {
                     now
@@ -448,41 +390,17 @@ impl SeriesGroups {
         completeness: Completeness,
         is_settled: impl Fn(&SeriesGroup, &Progress) -> bool,
     ) {
-        let rule = &request.rule;
-        let useful_for = rule
-            .memory()
-            .unwrap_or_default()
-            .saturating_add(rule.window() + 2 * rule.interval());
         self.is_querying = false;
-        for (group, progress) in self
-            .all
-            .iter_mut()
-            .filter(|(_, progress)| progress.is_in_query)
-        {
+        let queried = self.all.iter_mut().filter(|(_, one)| one.is_in_query);
+        for (group, progress) in queried {
             progress.is_in_query = false;
-            progress.is_from_store &= progress.may_have_samples(rule, now);
-            progress.by_query &= progress.is_shared
-                || progress.is_from_store
-                || !progress.is_certain
-                || self.awaited.contains_key(group)
-                || !is_settled(group, progress);
+            let is_settled = !self.awaited.contains_key(group) && is_settled(group, progress);
+            progress.choose_source_after_query(&request.rule, now, is_settled);
             if completeness != Completeness::Failed {
                 progress.evaluated = request.time;
             }
-            if request.is_takeover
-                && let Some(Takeover { since, .. }) = progress.takeover.take()
-                && completeness != Completeness::Complete
-                && now.since(since) < useful_for
-            {
-                tracing::debug!(
-                    rule = rule.name(),
-                    ?group,
-                    ?completeness,
-                    "a takeover lacks data, and will be repeated"
-                );
-                // Back off exponentially: wait for as long as the takeover has lasted so far.
-                let retry_at = Some(now + now.since(since).max(QUERY_INTERVAL));
-                progress.takeover = Some(Takeover { since, retry_at });
+            if request.is_takeover {
+                progress.finish_takeover(&request.rule, group, now, completeness);
             }
         }
     }
@@ -504,14 +422,14 @@ fn request(
     };
     let mut request = EvaluateRule {
         is_takeover,
-        is_from_store: all().any(|progress| progress.is_from_store),
+        is_from_store: all().any(|progress| progress.is_from_store()),
         past: steps(Duration::ZERO),
         has_unpolled: !eval.placement.unpolled.is_empty(),
         ..EvaluateRule::present(rule, instances.collect(), period.end)
     };
     if !is_takeover {
         request.is_settling = !request.is_from_store
-            && all().any(|progress| !progress.is_shared && progress.can_move);
+            && all().any(|progress| !progress.is_shared() && progress.can_move);
         return request;
     }
 
@@ -525,7 +443,7 @@ fn request(
     } else {
         with_margin(keep)
     };
-    if rule.memory().is_some() || all().any(|progress| progress.by_query && progress.can_move) {
+    if rule.memory().is_some() || all().any(|progress| progress.by_query() && progress.can_move) {
         request.past = with_margin(rule.memory().unwrap_or_default());
     }
     let waiting = all().filter(|progress| progress.is_waiting());
@@ -534,117 +452,4 @@ fn request(
         .fold(period.end, Timestamp::min);
     tracing::debug!(rule = rule.name(), instances = ?request.instances, past = ?request.past, "taking over series groups, by reading their past");
     request
-}
-
-/// Whether a query could read all the data that it needed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Completeness {
-    Complete,
-    Partial,
-    Failed,
-}
-
-impl Progress {
-    pub(crate) fn is_in_query(&self) -> bool {
-        self.is_in_query
-    }
-
-    /// Returns when the takeover began, if the series group can move and its takeover is unfinished.
-    pub(crate) fn taken(&self) -> Option<Timestamp> {
-        Some(self.takeover.filter(|_| self.can_move)?.since)
-    }
-
-    /// Returns whether the takeover has yet to read the series group's history completely.
-    pub(crate) fn is_taking(&self) -> bool {
-        self.takeover.is_some()
-    }
-
-    /// Returns when the takeover began, if it has yet to read the series group's history completely.
-    pub(crate) fn taking_since(&self) -> Option<Timestamp> {
-        Some(self.takeover?.since)
-    }
-
-    pub(crate) fn has_series(&self) -> bool {
-        self.series > 0
-    }
-
-    /// Returns whether the query in progress should fill the buffer with the series group's past samples.
-    pub(crate) fn needs_windows(&self) -> bool {
-        self.is_in_query && !self.is_shared && !self.is_from_store
-    }
-
-    /// Returns whether the series group is waiting for the first query of its takeover to start or finish. False once
-    /// that query has ended, even if it must be retried.
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.takeover
-            .is_some_and(|takeover| takeover.retry_at.is_none())
-    }
-
-    /// Returns whether the series group has no series on the bus and needs no query. An idle group can still have
-    /// buffered samples and alerts.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.series == 0 && !self.by_query && self.takeover.is_none()
-    }
-
-    fn is_takeover_due(&self, now: Timestamp) -> bool {
-        let is_due = |takeover: Takeover| {
-            takeover
-                .retry_at
-                .is_none_or(|time| !(takeover.since..time).contains(&now))
-        };
-        self.takeover.is_some_and(is_due) && (self.series > 0 || self.is_certain)
-    }
-
-    /// Returns whether the series group was on the bus recently enough to have samples in the rule's window.
-    fn may_have_samples(&self, rule: &CompiledRule, now: Timestamp) -> bool {
-        self.empty_since
-            .is_none_or(|time| now.since(time) <= rule.window())
-    }
-
-    fn follow_buffer(&mut self, eval: &EvalContext<'_>, buffered: Buffered, is_own: bool) {
-        let now = eval.snapshot.wall;
-        self.empty_since = (self.series == 0).then(|| self.empty_since.unwrap_or(now));
-        let is_buffered = match buffered {
-            Buffered::All => true,
-            Buffered::BuiltIn => is_own && !self.has_other_producer,
-            Buffered::Nothing => false,
-        };
-        self.is_from_store = !is_buffered && self.may_have_samples(eval.rule, now);
-    }
-
-    /// Decides whether the series group needs a takeover and queries. `overlap` says whether another node also records
-    /// series of the group. `is_own` means that the group is about this node and cannot move, so no other node can have
-    /// evaluated it.
-    fn update(&mut self, eval: &EvalContext<'_>, overlap: Overlap, is_own: bool) {
-        let now = eval.snapshot.wall.whole_millis();
-        let was_by_query = self.by_query;
-        let is_slow = |began| now.since(began) > SLOW_POLL;
-        let may_lack_scrape =
-            self.first_poll.take().is_some_and(is_slow) && !eval.rule.window().is_zero();
-        let is_new = std::mem::take(&mut self.is_new)
-            || may_lack_scrape
-            || (self.is_shared && overlap == Overlap::Exclusive);
-        self.is_certain = overlap != Overlap::Unknown;
-        if self.is_certain {
-            self.is_shared = overlap == Overlap::Shared;
-        }
-        if is_new && !is_own {
-            self.takeover = Some(Takeover {
-                since: now,
-                retry_at: None,
-            });
-            self.is_in_query = false;
-        }
-
-        let needs_nothing = match is_own {
-            true => self.is_certain && self.asked.is_none(),
-            false => eval.rule.is_threshold() && self.series > 0,
-        };
-        self.by_query =
-            self.is_shared || self.is_from_store || ((self.by_query || is_new) && !needs_nothing);
-        if self.by_query && !was_by_query {
-            self.evaluated = now;
-            self.asked = None;
-        }
-    }
 }

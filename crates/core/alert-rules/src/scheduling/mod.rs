@@ -6,5 +6,6 @@
 pub mod active;
 pub(crate) mod groups;
 pub mod output;
+mod progress;
 pub mod rules;
 mod sharing;

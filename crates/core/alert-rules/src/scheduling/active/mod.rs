@@ -5,8 +5,9 @@ mod own;
 mod pace;
 mod queried;
 
-use super::groups::{Progress, SeriesGroups};
+use super::groups::SeriesGroups;
 use super::output::{FillWindows, RuleOutput, WindowsRead};
+use super::progress::Progress;
 use super::sharing::Sharing;
 use crate::cluster::snapshot::{FIRST_CONTACT_WAIT, FULL_TABLE_WAIT, NodeSnapshot, is_live};
 use crate::definition::compiled::series_group::{GroupFilter, SeriesGroup};
@@ -761,7 +762,7 @@ impl ActiveRule {
         let has_remark = self.query_error.is_some()
             || self.query_doubt.is_some()
             || self.pace.slowed().is_some();
-        if has_remark && self.groups.select(|progress| progress.by_query).is_empty() {
+        if has_remark && self.groups.select(Progress::by_query).is_empty() {
             self.query_error = None;
             self.query_doubt = None;
             self.pace = Pace::default();

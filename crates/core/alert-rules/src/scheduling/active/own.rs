@@ -11,8 +11,8 @@ use crate::evaluation::buffer::LiveSeries;
 use crate::evaluation::context::EvalContext;
 use crate::evaluation::gap::Gap;
 use crate::evaluation::observation::Observation;
-use crate::scheduling::groups::Progress;
 use crate::scheduling::output::RuleOutput;
+use crate::scheduling::progress::Progress;
 use crate::tracking::expansion::Expansion;
 use peermon_model::names::{INSTANCE, NO_INSTANCE, STORED_HISTORY};
 use peermon_model::{Instant, Timestamp};
@@ -75,7 +75,7 @@ impl ActiveRule {
         // Skip the series groups that are evaluated by queries. If the last query failed or was incomplete, do not skip
         // the groups about this node itself: evaluating them from the buffer keeps their alerts working after a disk
         // failure.
-        let mut queried = self.groups.select(|progress| progress.by_query);
+        let mut queried = self.groups.select(Progress::by_query);
         if self.query_error.is_some() {
             queried.retain(|group| group.instance != round.snapshot.name);
         }
@@ -287,7 +287,7 @@ impl ActiveRule {
     /// read from the store, because they do not fit in the buffer, but the last query failed or was incomplete.
     fn stands_in_for_store(&self, round: &Round<'_>) -> bool {
         self.query_error.is_some() && {
-            let groups = self.groups.select(|progress| progress.is_from_store);
+            let groups = self.groups.select(Progress::is_from_store);
             groups
                 .iter()
                 .any(|group| group.instance == round.snapshot.name)
@@ -308,7 +308,7 @@ impl ActiveRule {
         let filled_after = self.rule.window().saturating_add(self.rule.interval());
         let is_filling = |since: Timestamp| time.since(since) < filled_after;
         let unread = self.groups.select(|progress| {
-            !progress.by_query && progress.taking_since().is_some_and(is_filling)
+            !progress.by_query() && progress.taking_since().is_some_and(is_filling)
         });
         let gap = |group: &SeriesGroup| {
             let job = group.job.as_deref().unwrap_or_default();

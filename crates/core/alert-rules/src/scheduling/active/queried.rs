@@ -11,8 +11,9 @@ use crate::evaluation::gap::{Gap, GapCause, LOOKBACK};
 use crate::evaluation::observation::{Element, Observation};
 use crate::query::checkpoint::Checkpoint;
 use crate::query::{EvaluateRule, RuleResult, Steps};
-use crate::scheduling::groups::{Completeness, Progress, TakeoverTurn, Turn};
+use crate::scheduling::groups::{TakeoverTurn, Turn};
 use crate::scheduling::output::RuleOutput;
+use crate::scheduling::progress::{Completeness, Progress};
 use crate::tracking::describe::{self, Transition};
 use crate::tracking::expansion::Expansion;
 use crate::tracking::recording::Recording;
@@ -190,7 +191,7 @@ impl ActiveRule {
             Completeness::Failed,
             |_, progress| !(can_wait && progress.is_waiting()),
         );
-        let group_filter = &GroupFilter::Only(self.groups.select(|progress| progress.by_query));
+        let group_filter = &GroupFilter::Only(self.groups.select(Progress::by_query));
         self.tracker.handle_failure(&EvalContext {
             group_filter,
             ..round.eval_context(&request.rule)
@@ -259,7 +260,7 @@ impl ActiveRule {
         let asked = GroupFilter::Only(self.groups.select(Progress::is_in_query));
         let queried = self
             .groups
-            .select(|progress| progress.is_in_query() && progress.by_query);
+            .select(|progress| progress.is_in_query() && progress.by_query());
         let group_filter = &GroupFilter::Only(queried.clone());
         let eval = EvalContext {
             group_filter,
@@ -400,7 +401,7 @@ impl ActiveRule {
 
         let groups = self.groups.select(|progress| {
             let is_being_taken = request.is_takeover && progress.is_in_query();
-            progress.is_shared && progress.can_move && !is_being_taken
+            progress.is_shared() && progress.can_move && !is_being_taken
         });
         for group in &groups {
             tracing::debug!(
@@ -549,7 +550,7 @@ impl ActiveRule {
     fn evaluated(&self) -> Option<Timestamp> {
         let groups = self
             .groups
-            .select(|progress| progress.is_in_query() && progress.by_query);
+            .select(|progress| progress.is_in_query() && progress.by_query());
         groups
             .iter()
             .filter_map(|group| Some(self.groups.get(group)?.evaluated))
@@ -568,7 +569,7 @@ impl ActiveRule {
     ) {
         let groups = self
             .groups
-            .select(|progress| progress.is_in_query() && progress.by_query == by_query);
+            .select(|progress| progress.is_in_query() && progress.by_query() == by_query);
         let Some(steps) = request.past else {
             return;
         };
