@@ -12,7 +12,7 @@ use peermon_alert_delivery::sending::notifier::ReceiverStatus;
 use peermon_alert_delivery::settings::policy::Policy;
 use peermon_alert_delivery::view::View;
 use peermon_alert_rules::cluster::clock::{AgreedClock, ClockStep};
-use peermon_alert_rules::cluster::snapshot::{FIRST_CONTACT_WAIT, FULL_TABLE_WAIT, NodeSnapshot};
+use peermon_alert_rules::cluster::snapshot::{FIRST_CONTACT_WAIT, NodeSnapshot};
 use peermon_alert_rules::cluster::summary::{
     DrainState, Summary, clock_offset, clock_skew, reference_clock,
 };
@@ -220,14 +220,9 @@ impl Alerter {
         } = &mut self.view_inputs;
 
         let is_minority = snapshot.is_minority();
-        if let Some(since) = minority_since.filter(|_| !is_minority) {
+        if minority_since.is_some() && !is_minority {
             self.delivery.handle_rejoin();
-            // This node is no longer in a minority. The other side of the partition may have samples that the rules'
-            // windows lack, so refill them. Skip that if the minority lasted less than `FULL_TABLE_WAIT`, as it does
-            // when a starting node has merely not heard from its peers yet.
-            if snapshot.now - since >= FULL_TABLE_WAIT {
-                self.rules.iter_mut().for_each(ActiveRule::refill_windows);
-            }
+            self.rules.handle_reunion();
         }
         *minority_since = is_minority.then(|| minority_since.unwrap_or(snapshot.now));
         let receivers = router.destinations().keys();

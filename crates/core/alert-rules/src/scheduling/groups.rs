@@ -13,12 +13,12 @@
 //! - A node that loses a series group forgets its alerts, and does not end them.
 //! - A series group is evaluated by queries for as long as another node records series that the rule selects, or its
 //!   windows do not fit in memory.
+//! - A series group whose inputs were incomplete is replayed once they are complete again, by a new takeover.
 //!
 //! `docs/internals/alert-state.md` lists the steps.
 
 use super::progress::{Completeness, Progress};
 use super::sharing::{Overlap, Sharing};
-use crate::cluster::snapshot::NodeSnapshot;
 use crate::definition::compiled::series_group::SeriesGroup;
 use crate::definition::compiled::{CompiledRule, Scope};
 use crate::evaluation::buffer::Buffered;
@@ -40,8 +40,6 @@ pub(crate) struct SeriesGroups {
     left_to_others: BTreeSet<SeriesGroup>,
     /// For each series group, the jobs that have moved to this node but have not been polled yet.
     awaited: BTreeMap<SeriesGroup, BTreeSet<String>>,
-    /// The series groups that this node took over while it was in a minority. See [`SeriesGroups::retake_after_minority`].
-    taken_in_minority: BTreeSet<SeriesGroup>,
     /// The series on the bus that the rule selects, and the `source.up` series of the relevant targets.
     live: BTreeSet<SeriesId>,
     /// The value of [`Sharing::version`] at the last [`SeriesGroups::review`], or `None` if the series groups have
@@ -137,22 +135,52 @@ impl SeriesGroups {
         self.reviewed = None;
     }
 
-    /// Notes that the takeover in progress was answered while this node was in a minority.
-    pub(crate) fn note_takeover_in_minority(&mut self) {
-        let groups = self.select(|progress| progress.is_in_query && progress.can_move);
-        self.taken_in_minority.extend(groups);
+    /// Notes that the query in progress, `request`, lacks inputs of its series groups.
+    pub(crate) fn note_incomplete(&mut self, request: &EvaluateRule) {
+        for progress in self.all.values_mut().filter(|one| one.is_in_query) {
+            progress.incomplete_since.get_or_insert(request.time);
+        }
     }
 
-    /// Repeats the takeovers that were made in a minority, if this node is no longer in one. They could not read what
-    /// the other side recorded. For example, a node whose cable is back can poll a target before it has found its
-    /// peers, and would then restart the `for` of the target's pending alert.
-    pub(crate) fn retake_after_minority(&mut self, snapshot: &NodeSnapshot<'_>) {
-        if self.taken_in_minority.is_empty() || snapshot.is_minority() {
-            return;
+    /// Notes that the query in progress, `request`, has all inputs of its series groups. Those that lacked inputs before
+    /// are replayed, unless that query is their replay.
+    pub(crate) fn note_complete(&mut self, request: &EvaluateRule) {
+        if request.is_takeover {
+            for progress in self.all.values_mut().filter(|one| one.is_in_query) {
+                progress.incomplete_since = None;
+            }
         }
-        for group in std::mem::take(&mut self.taken_in_minority) {
-            tracing::debug!(?group, "repeating a takeover that was made in a minority");
-            self.take(group, true);
+        self.replay(&request.rule, |progress| {
+            progress.is_in_query && progress.incomplete_since.is_some()
+        });
+    }
+
+    /// Notes that this node has left a minority. The groups whose queries still lack inputs wait for a complete result,
+    /// because an earlier replay could confirm a held alert without seeing that it had ended.
+    pub(crate) fn note_reunion(&mut self, rule: &CompiledRule) {
+        self.replay(rule, |progress| {
+            !progress.by_query() || progress.incomplete_since.is_none()
+        });
+    }
+
+    /// Replays the series groups that have their inputs again (`has_recovered`), by repeating their takeover.
+    ///
+    /// Alerts may have begun or ended without this node. For example, it evaluates a rule with `for: 1h`, and is unplugged
+    /// for two hours. On its return, it must neither show as pending an alert that has long been firing, nor take a new
+    /// match as the continuation of an alert that has ended.
+    fn replay(&mut self, rule: &CompiledRule, has_recovered: impl Fn(&Progress) -> bool) {
+        for (group, progress) in self.all.iter_mut().filter(|(_, one)| has_recovered(one)) {
+            let incomplete_since = progress.incomplete_since.take();
+            if progress.depends_on_past(rule) {
+                tracing::debug!(
+                    rule = rule.name(),
+                    ?group,
+                    ?incomplete_since,
+                    "replaying a series group, because its inputs are complete again"
+                );
+                progress.news.is_new = true;
+                self.reviewed = None;
+            }
         }
     }
 
@@ -255,8 +283,6 @@ impl SeriesGroups {
 
     pub(crate) fn remove(&mut self, groups: &BTreeSet<SeriesGroup>) {
         self.all.retain(|group, _| !groups.contains(group));
-        self.taken_in_minority
-            .retain(|group| !groups.contains(group));
     }
 
     /// Decides for each series group whether to use this node's samples, use queries, or release the group to another
@@ -396,7 +422,8 @@ impl SeriesGroups {
             progress.is_in_query = false;
             let is_settled = !self.awaited.contains_key(group) && is_settled(group, progress);
             progress.choose_source_after_query(&request.rule, now, is_settled);
-            if completeness != Completeness::Failed {
+            // The result was not applied to a group that is about to be replayed.
+            if completeness != Completeness::Failed && !progress.news.is_new {
                 progress.evaluated = request.time;
             }
             if request.is_takeover {
@@ -453,3 +480,6 @@ fn request(
     tracing::debug!(rule = rule.name(), instances = ?request.instances, past = ?request.past, "taking over series groups, by reading their past");
     request
 }
+
+#[cfg(test)]
+mod tests;

@@ -30,6 +30,8 @@ pub(crate) struct Progress {
     recorders: Recorders,
     source: Source,
     takeover: Takeover,
+    /// Since when the group's queries have lacked inputs, so that its alerts and windows may be out of date.
+    pub(super) incomplete_since: Option<Timestamp>,
     /// The time up to which queries have evaluated the group.
     pub(crate) evaluated: Timestamp,
     /// The tick that was due when this node last asked for a query of the group. It keeps the scheduled query from
@@ -154,6 +156,19 @@ impl Progress {
     /// Returns whether the query in progress should fill the buffer with the series group's past samples.
     pub(crate) fn needs_windows(&self) -> bool {
         self.is_in_query && self.can_be_buffered()
+    }
+
+    /// Returns whether a replay could correct the group: other nodes may have recorded its series, and this node keeps
+    /// timers or windows that follow from their past.
+    pub(super) fn depends_on_past(&self, rule: &CompiledRule) -> bool {
+        let has_windows = !rule.window().is_zero() && self.can_be_buffered();
+        self.can_move && (rule.memory().is_some() || has_windows)
+    }
+
+    /// Returns whether the result of the query in progress decides the group's alerts. It does not if the group is about
+    /// to be replayed, because it could confirm an alert that the replay would replace.
+    pub(crate) fn awaits_result(&self) -> bool {
+        self.is_in_query && self.by_query() && !self.news.is_new
     }
 
     fn can_be_buffered(&self) -> bool {

@@ -406,6 +406,11 @@ impl Rules {
         }
     }
 
+    /// Handles the end of a period in which this node was in a minority, and so may have lacked the inputs of any rule.
+    pub fn handle_reunion(&mut self) {
+        self.rules.iter_mut().for_each(ActiveRule::handle_reunion);
+    }
+
     /// Passes the result or error of the query `request` to the rule that made it. Does nothing if that rule has since
     /// been edited or removed.
     pub fn handle_evaluation(

@@ -229,8 +229,6 @@ pub struct ActiveRule {
     deferred: Option<Timestamp>,
     /// Why the last evaluation over this node's own data failed or was incomplete.
     error: Option<String>,
-    /// Whether other nodes may have had samples that the last query could not read, as during a partition.
-    was_out_of_touch: bool,
     /// Why the last query failed or was incomplete.
     query_error: Option<QueryError>,
     /// The number of alerts that the last evaluation left out, because they exceeded the rule's limit on the number or
@@ -312,7 +310,6 @@ impl ActiveRule {
             buffer_retry: BufferRetry::default(),
             deferred: None,
             error: None,
-            was_out_of_touch: false,
             query_error: None,
             excess: 0,
         };
@@ -547,8 +544,12 @@ impl ActiveRule {
         }
     }
 
-    /// Discards the state of the movable series groups and repeats their takeover, for example after this node was
-    /// suspended.
+    /// Replays the series groups, because this node has left a minority. It could not read what the other side recorded.
+    pub(crate) fn handle_reunion(&mut self) {
+        self.groups.note_reunion(&self.rule);
+    }
+
+    /// Gives up the movable series groups and takes them over anew, as a node that has restarted would.
     pub(crate) fn take_again(&mut self, now: Timestamp, effects: &mut Effects) {
         let groups = self.groups.select(|progress| progress.can_move);
         self.release(now, &groups, effects);
@@ -653,7 +654,6 @@ impl ActiveRule {
         let eval = round.eval_context(&rule);
         self.follow_duty(round, effects);
         self.follow_buffer(round, effects);
-        self.groups.retake_after_minority(eval.snapshot);
         self.review(&eval, sharing, effects);
 
         match (self.schedule.phase, &self.live) {

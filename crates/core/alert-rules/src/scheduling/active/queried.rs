@@ -184,6 +184,11 @@ impl ActiveRule {
         error: &peermon_api::Error,
     ) {
         self.note_cost(round, request);
+        // A takeover has its own retries, with a backoff. If it counted here, one that always fails would displace every
+        // scheduled query.
+        if !request.is_takeover {
+            self.groups.note_incomplete(request);
+        }
         let can_wait = !self.rule.window().is_zero();
         self.groups.finish_query(
             request,
@@ -258,47 +263,24 @@ impl ActiveRule {
         }
 
         let asked = GroupFilter::Only(self.groups.select(Progress::is_in_query));
-        let queried = self
-            .groups
-            .select(|progress| progress.is_in_query() && progress.by_query());
-        let group_filter = &GroupFilter::Only(queried.clone());
-        let eval = EvalContext {
-            group_filter,
-            ..round.eval_context(rule)
-        };
+        let eval = round.eval_context(rule);
         result.complete(&eval, request);
         result.present.gaps.extend(round.gaps_in_records(rule));
-        if self.is_outdated(&result) {
-            tracing::debug!(
-                rule = rule.name(),
-                "a rule has its data again, and takes over from whoever had it"
-            );
-            self.groups.finish_query(
-                request,
-                round.snapshot.wall,
-                Completeness::Failed,
-                |_, _| false,
-            );
-            self.query_error = None;
-            return self.take_again(round.snapshot.wall, effects);
-        }
         if result.are_windows_too_large
             && let Some(live) = &mut self.live
         {
             live.spill(Buffered::BuiltIn);
         }
         self.note_gaps(&eval, &result);
-        let has_local_timers = rule.scope() == Scope::Local && rule.memory().is_some();
-        if request.is_takeover && has_local_timers && eval.snapshot.is_minority() {
-            self.groups.note_takeover_in_minority();
-        }
         if request.is_takeover || self.query_error.is_none() {
             self.last_complete = Some(request.time);
         }
-        // This result must not confirm an alert that the repeated takeover may yet replace.
-        let retaken = self.retake_after_lost_contact(&eval, request);
+        let gaps = result.present.gaps.clone();
+        if !self.lacks_inputs(&gaps) {
+            self.groups.note_complete(request);
+        }
         let eval = EvalContext {
-            group_filter: &GroupFilter::Only(&queried - &retaken),
+            group_filter: &GroupFilter::Only(self.groups.select(Progress::awaits_result)),
             ..eval
         };
         if let Some(excess) = excess {
@@ -324,6 +306,10 @@ impl ActiveRule {
             // `record` withheld the result because it used stale samples. If this query was a takeover, `Partial` makes
             // `finish_query` schedule a retry, since the rules that read this rule's output need its first result.
             quality.completeness = Completeness::Partial;
+        }
+        // Ask again, because this result may have begun to hold an alert.
+        if self.lacks_inputs(&gaps) {
+            self.groups.note_incomplete(request);
         }
         self.groups.finish_query(
             request,
@@ -368,50 +354,12 @@ impl ActiveRule {
         }
     }
 
-    /// Returns whether the alerts of a cluster-scope rule are outdated and must be recomputed by a replay. They are if
-    /// their timers ran while queries lacked data, and `result` now has no gaps. For example, a node without a network
-    /// can miss a short recovery that should have restarted `for`.
-    fn is_outdated(&self, result: &RuleResult) -> bool {
-        let has_timers = self.rule.memory().is_some() && self.tracker.is_active();
-        let has_lacked_data = self.query_error.is_some() || self.tracker.has_held_alerts();
-        self.rule.scope() == Scope::Cluster
-            && has_timers
-            && has_lacked_data
-            && result.present.gaps.is_empty()
-    }
-
-    /// Once a rule with timers can read all samples again, repeats the takeover of the series groups that depend on other
-    /// nodes, and returns those groups.
-    ///
-    /// Their alerts may have begun or ended meanwhile. For example, a node evaluates a join with `for: 1h`, and is
-    /// unplugged for two hours. On its return, it must neither show as pending an alert that has long been firing, nor
-    /// take a new match as the continuation of an alert that has ended.
-    fn retake_after_lost_contact(
-        &mut self,
-        eval: &EvalContext<'_>,
-        request: &EvaluateRule,
-    ) -> BTreeSet<SeriesGroup> {
-        let is_out_of_touch = eval.snapshot.is_minority()
-            || !eval.placement.unpolled.is_empty()
-            || matches!(self.query_error, Some(QueryError::Incomplete(_)));
-        let was_out_of_touch = std::mem::replace(&mut self.was_out_of_touch, is_out_of_touch);
-        if is_out_of_touch || !was_out_of_touch || self.rule.memory().is_none() {
-            return BTreeSet::new();
-        }
-
-        let groups = self.groups.select(|progress| {
-            let is_being_taken = request.is_takeover && progress.is_in_query();
-            progress.is_shared() && progress.can_move && !is_being_taken
-        });
-        for group in &groups {
-            tracing::debug!(
-                rule = self.rule.name(),
-                ?group,
-                "a rule has its data again, and looks for alerts that began or ended without it"
-            );
-            self.groups.take(group.clone(), true);
-        }
-        groups
+    /// Returns whether the last result, which had `gaps`, lacked inputs that may return. A gap of a dead node counts only
+    /// while it holds an alert, because it can last forever.
+    fn lacks_inputs(&self, gaps: &[Gap]) -> bool {
+        matches!(self.query_error, Some(QueryError::Incomplete(_)))
+            || gaps.iter().any(|gap| gap.cause == GapCause::Unpolled)
+            || (!gaps.is_empty() && self.tracker.has_held_alerts())
     }
 
     fn note_gaps(&mut self, eval: &EvalContext<'_>, result: &RuleResult) {
