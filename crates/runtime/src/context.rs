@@ -3,7 +3,7 @@
 use crate::file_server::{FileKind, FileServer};
 use crate::panic::{self, Restarts};
 use crate::problems::{Kind, Problems};
-use crate::{Bus, Host, Router, Settings};
+use crate::{Bus, Host, Router, Settings, Targets};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -17,8 +17,8 @@ use peermon_platform::Executor;
 use peermon_settings::{Draft, Edit};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
@@ -39,31 +39,19 @@ pub const FINISH_TIMEOUT: Duration = Duration::from_secs(12);
 /// Time for features to save their state on a clean stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The first polls that a receiver can fall behind by.
-const FIRST_POLLS_MAX: usize = 1024;
-
-/// The first poll of a target since this node took it, or the end of one that was removed before that.
-#[derive(Debug)]
-pub struct FirstPoll {
-    /// The key of the target's `source_up`.
-    pub key: peermon_model::SeriesKey,
-    /// The time of its samples.
-    pub time: peermon_model::Timestamp,
-}
-
-/// The state of a question from the sources to the alerts: can this node reach a receiver on another machine?
+/// The result of [`Context::probe_receivers`].
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum ReceiverReach {
-    /// Nobody asks.
+    /// No receiver has answered.
     #[default]
-    Unwanted,
-    /// The sources ask, and no receiver has answered yet.
-    Wanted,
+    Unanswered,
     /// One has answered.
     Answered,
     /// The receivers cannot tell: none is on another machine, or the answer may be from a proxy on this one.
     Inconclusive,
 }
+
+type ReceiverProbe = fn(Context) -> BoxFuture<'static, ReceiverReach>;
 
 /// A feature's handle to the daemon. Clones refer to the same daemon.
 #[derive(Clone)]
@@ -78,20 +66,8 @@ pub struct Context {
     pub memory: Ledger,
     /// The daemon's endpoints.
     pub router: Arc<Router>,
-    /// The targets that stand for members. The sources set them, and readers of series follow them.
-    pub host_targets: watch::Sender<peermon_model::HostTargets>,
-    /// The instance and job of each target that has moved to this node, and waits or has waited for its time to be
-    /// scraped. The sources set them.
-    pub taken_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
-    /// The instance and job of each target that no running node may poll, or that this node fails to reach while it
-    /// may be cut off. The sources set them.
-    pub unpolled_targets: watch::Sender<std::collections::BTreeSet<(String, String)>>,
-    /// Lets a node that has lost its peers find out whether its own network works.
-    pub receiver_reach: watch::Sender<ReceiverReach>,
-    /// The nodes that may poll each target. The sources set them.
-    pub polled_targets: watch::Sender<Arc<peermon_model::PolledTargets>>,
-    /// The names of the sources whose targets can move between nodes. The sources set them.
-    pub movable_sources: watch::Sender<std::collections::BTreeSet<String>>,
+    /// The state of the polled targets.
+    pub targets: Targets,
     /// The host metrics that are measured more often while something reads them, and their interval
     /// while nothing does. The agent sets them.
     pub idle_intervals:
@@ -100,13 +76,12 @@ pub struct Context {
     pub history_imports: watch::Sender<()>,
     /// The source of timers for periodic work.
     pub rounds: crate::Rounds,
-    /// The sources announce here each target that this node has taken.
-    pub first_polls: broadcast::Sender<Arc<FirstPoll>>,
     /// Whether the daemon has died repeatedly. A feature must then neither load nor delete input that could be the cause.
     pub is_in_safe_mode: bool,
     /// Where tasks run, if not on the runtime thread.
     thread: Option<Arc<Executor>>,
     file_server: FileServer,
+    receiver_probe: Arc<OnceLock<ReceiverProbe>>,
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: Arc<Mutex<Problems>>,
     counters: watch::Sender<BTreeMap<&'static str, u64>>,
@@ -131,20 +106,14 @@ impl Context {
             bus,
             router: Arc::new(Router::new(memory.clone())),
             memory,
-
-            host_targets: watch::Sender::default(),
-            unpolled_targets: watch::Sender::default(),
-            taken_targets: watch::Sender::default(),
-            receiver_reach: watch::Sender::default(),
+            targets: Targets::default(),
             idle_intervals: watch::Sender::default(),
-            polled_targets: watch::Sender::default(),
-            movable_sources: watch::Sender::default(),
             history_imports: watch::Sender::default(),
             rounds: crate::Rounds::default(),
-            first_polls: broadcast::Sender::new(FIRST_POLLS_MAX),
             is_in_safe_mode: false,
             thread: None,
             file_server: FileServer::default(),
+            receiver_probe: Arc::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: Arc::default(),
             counters: watch::Sender::default(),
@@ -252,6 +221,25 @@ impl Context {
         read: impl Fn(&str, u64, usize) -> Result<Vec<u8>, Error> + Send + Sync + 'static,
     ) {
         self.file_server.add(&self.router, kind, Arc::new(read));
+    }
+
+    /// Sets the function that answers [`Context::probe_receivers`].
+    ///
+    /// # Panics
+    ///
+    /// Panics if one is already set.
+    pub fn serve_receiver_probe(&self, probe: ReceiverProbe) {
+        let is_first = self.receiver_probe.set(probe).is_ok();
+        assert!(is_first, "only one feature probes the receivers");
+    }
+
+    /// Tries to reach a receiver of alerts on another machine. That tells a node that has lost its peers whether its own
+    /// network works.
+    pub async fn probe_receivers(&self) -> ReceiverReach {
+        match self.receiver_probe.get() {
+            Some(probe) => probe(self.clone()).await,
+            None => ReceiverReach::Inconclusive,
+        }
     }
 
     /// Publishes an event, which history stores.

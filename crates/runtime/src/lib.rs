@@ -30,6 +30,7 @@ pub mod samples;
 mod settings;
 mod slots;
 mod table;
+mod targets;
 mod task;
 pub mod testing;
 mod tick;
@@ -39,7 +40,7 @@ pub use bus::{
     Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec, Share,
 };
 pub use clock::{now, system_time};
-pub use context::{CLOCK_LEAD_MAX, Context, FINISH_TIMEOUT, FirstPoll, ReceiverReach};
+pub use context::{CLOCK_LEAD_MAX, Context, FINISH_TIMEOUT, ReceiverReach};
 pub use download::{Download, DownloadError};
 pub use feature::Feature;
 pub use file_server::FileKind;
@@ -56,6 +57,7 @@ pub use router::{Encoded, Router};
 pub use settings::{Change, EditFn, Setting, Settings, SettingsMap};
 pub use slots::{Slot, Slots};
 pub use table::serve_table;
+pub use targets::{FirstPoll, TargetState, TargetWriter, Targets};
 pub use task::{blocking, on_runtime};
 pub use tick::{Rounds, Ticker};
 pub use tolerant::decode_tolerantly;

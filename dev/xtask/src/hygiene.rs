@@ -1,5 +1,5 @@
 //! Checks that no file contains a machine-specific path, a download URL, a stub, or a profile that
-//! aborts on a panic.
+//! aborts on a panic, and that only its owner writes the state of targets.
 
 use crate::metadata;
 use anyhow::{Context, Result, ensure};
@@ -107,6 +107,13 @@ fn check_file(name: &str, text: &str) -> Vec<String> {
     let mut violations = Vec::new();
     if name == THIS_FILE {
         return violations;
+    }
+    let may_write_targets =
+        name.starts_with("crates/features/sources/") || name.contains("/tests/");
+    if text.contains(".target_writer(") && !may_write_targets {
+        violations.push(format!(
+            "{name} writes the state of targets, which belongs to features/sources"
+        ));
     }
 
     // Fixtures contain the paths of the hosts they were recorded on.

@@ -70,7 +70,7 @@ pub use labels::{LabelPairs, LabelSet, Labels, LabelsTooLarge, labels_bytes};
 pub use metric::{Kind, Metric, MetricRef, Unit};
 pub use node_refs::NodeRefs;
 pub use pattern::{Captures, Pattern, PatternError};
-pub use pollers::{PolledTarget, PolledTargets};
+pub use pollers::{InstanceAndJob, PolledTarget, PolledTargets};
 pub use prefix::{AllowList, IpPrefix, ParsePrefixError};
 pub use principal::Principal;
 pub use probe::{Outcome, PeerFault, ProbeResult, Severity};

@@ -6,6 +6,25 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The two labels by which rules know a target.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InstanceAndJob {
+    /// The label `instance`, such as `db1:9100`.
+    pub instance: String,
+    /// The label `job`, which is empty if the target has none.
+    pub job: String,
+}
+
+impl InstanceAndJob {
+    /// Copies the values of the two labels.
+    pub fn new(instance: &str, job: &str) -> InstanceAndJob {
+        InstanceAndJob {
+            instance: instance.into(),
+            job: job.into(),
+        }
+    }
+}
+
 /// A target of such a job.
 #[derive(Debug)]
 pub struct PolledTarget {

@@ -8,7 +8,7 @@ use peermon_alert::{ActiveRule, Alerter, NodeSnapshot, Placement, default_rules}
 use peermon_model::Selector;
 use peermon_model::names::SOURCE_UP;
 use peermon_platform::clock::set_agreed_boot_time;
-use peermon_runtime::{Batch, Demand, DemandGuard, now, system_time};
+use peermon_runtime::{Batch, Demand, DemandGuard, TargetState, now, system_time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,7 +38,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     let cx = service.cx.clone();
     let mut batches = cx.bus.subscribe();
     let mut settings = cx.settings.watch();
-    let mut host_targets = cx.host_targets.subscribe();
+    let mut host_targets = cx.targets.watch_of_hosts();
     let mut imports = cx.history_imports.subscribe();
 
     let mut table = cx.host.table_changes();
@@ -57,9 +57,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         next_report: Instant::now(),
         table_changed: true,
         is_revoked: false,
-        unpolled: cx.unpolled_targets.subscribe(),
-        taken: cx.taken_targets.subscribe(),
-        movable: cx.movable_sources.subscribe(),
+        targets: cx.targets.watch_state(),
     };
     driver.apply_settings();
 
@@ -122,9 +120,7 @@ struct Driver {
     next_upkeep: Instant,
     next_report: Instant,
     table_changed: bool,
-    unpolled: watch::Receiver<BTreeSet<(String, String)>>,
-    taken: watch::Receiver<BTreeSet<(String, String)>>,
-    movable: watch::Receiver<BTreeSet<String>>,
+    targets: watch::Receiver<TargetState>,
     /// Whether the alerter has been told that this node is revoked.
     is_revoked: bool,
 }
@@ -148,33 +144,31 @@ impl Driver {
         let policy = settings::policy(cx);
         self.service.recorder.lock().retain(cx, &policy.rules);
         self.service.lock().handle_policy(policy);
-        self.movable.mark_changed();
+        self.targets.mark_changed();
     }
 
     /// The rules must know of a new placement before they get the samples that follow from it.
     fn follow_placement(&mut self) {
-        if [
-            self.unpolled.has_changed(),
-            self.taken.has_changed(),
-            self.movable.has_changed(),
-        ]
-        .into_iter()
-        .flatten()
-        .any(|has_changed| has_changed)
-        {
-            let placement = Placement {
-                taken: self.taken.borrow_and_update().clone(),
-                movable_sources: self.movable.borrow_and_update().clone(),
-                unpolled: self.unpolled.borrow_and_update().clone(),
-                is_cut_off: crate::reach::is_asked(*self.service.cx.receiver_reach.borrow()),
-            };
-            tracing::debug!(
-                taken = placement.taken.len(),
-                unpolled = placement.unpolled.len(),
-                "rules follow a new placement of targets"
-            );
-            self.service.lock().handle_placement(placement);
+        if !self.targets.has_changed().unwrap_or(false) {
+            return;
         }
+        let state = self.targets.borrow_and_update();
+        let polled = Arc::clone(&state.polled);
+        let placement = Placement {
+            taken: state.taken.clone(),
+            movable_sources: state.movable_sources.clone(),
+            unpolled: state.unpolled.clone(),
+            is_cut_off: state.is_cut_off,
+        };
+        drop(state);
+        tracing::debug!(
+            taken = placement.taken.len(),
+            unpolled = placement.unpolled.len(),
+            "rules follow a new placement of targets"
+        );
+        let mut alerter = self.service.lock();
+        alerter.handle_placement(placement);
+        alerter.handle_polled_targets(polled);
     }
 
     /// Returns whether any rule has new data.
@@ -219,7 +213,6 @@ impl Driver {
                     None => moment.table.nodes.iter().collect(),
                 });
             }
-            alerter.handle_polled_targets(Arc::clone(&cx.polled_targets.borrow()));
             if alerter.take_needs_samples() {
                 alerter.handle_points(&cx.bus.select(&[Selector::named(SOURCE_UP)]));
                 let demands = demands(alerter);

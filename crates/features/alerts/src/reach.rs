@@ -10,43 +10,17 @@ use peermon_runtime::{Context, ReceiverReach, is_live};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// The attempts in the whole cluster at one time. Mail servers refuse many more connections.
 const ATTEMPTS_MAX: usize = 16;
 /// What has not been tried after this time is reported as unchecked, before the request times out.
 const TIME_MAX: Duration = Duration::from_secs(100);
-/// The time before each round of probes.
-const PROBE_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) fn register(cx: &Context) {
     cx.router.call(cx, check);
     cx.router.peer_call(cx, reach);
-    cx.supervise("receiver probes", cx, answer_sources);
-}
-
-/// Returns whether the sources doubt this node's network.
-pub(crate) fn is_asked(reach: ReceiverReach) -> bool {
-    matches!(reach, ReceiverReach::Wanted | ReceiverReach::Inconclusive)
-}
-
-/// Probes the receivers for as long as the sources want to know whether this node is cut off.
-async fn answer_sources(cx: Context) {
-    let mut question = cx.receiver_reach.subscribe();
-    while question.wait_for(|reach| is_asked(*reach)).await.is_ok() {
-        // A starting node asks too, until it has heard from the others.
-        sleep(PROBE_PAUSE).await;
-        if !is_asked(*question.borrow_and_update()) {
-            continue;
-        }
-        let answer = probe_remote_receivers(&cx).await;
-        let is_reached = answer == ReceiverReach::Answered;
-        tracing::debug!(is_reached, "looked for a receiver on another machine");
-        // If the question has been asked anew, the answer is about an earlier time.
-        if !question.has_changed().unwrap_or(true) {
-            cx.receiver_reach.send_replace(answer);
-        }
-    }
+    cx.serve_receiver_probe(|cx| Box::pin(async move { probe_remote_receivers(&cx).await }));
 }
 
 async fn probe_remote_receivers(cx: &Context) -> ReceiverReach {
@@ -66,7 +40,7 @@ async fn probe_remote_receivers(cx: &Context) -> ReceiverReach {
     if receivers.is_empty() {
         return ReceiverReach::Inconclusive;
     }
-    let mut reach = ReceiverReach::Wanted;
+    let mut reach = ReceiverReach::Unanswered;
     for name in receivers.into_keys() {
         match Box::pin(delivery::probe(cx, &name)).await {
             SendOutcome::Accepted => return ReceiverReach::Answered,

@@ -200,7 +200,7 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         local_zone: cx.settings.watch().borrow().get(LOCAL_ZONE, ""),
         drain_limit: cx.settings.watch().borrow().get(DRAIN_LIMIT, ""),
         site_labels: site_labels(cx),
-        host_targets: cx.host_targets.borrow().clone(),
+        host_targets: cx.targets.of_hosts(),
         undrain: undrains
             .iter()
             .filter_map(|key| get(cx, key)?.as_f64())

@@ -171,7 +171,7 @@ impl Server {
         let mut node = catalogue::local_node(&cx);
         // Whoever names nodes gets their own series, and not those of the targets that stand for them.
         if request.definition.watch.nodes.is_none() {
-            node.host_targets = cx.host_targets.borrow().clone();
+            node.host_targets = cx.targets.of_hosts();
         }
         let demand = Demand {
             selectors: plan.inputs(&node),

@@ -300,7 +300,7 @@ impl Exporter {
     fn relabel(&self, page: &mut LogPage) {
         let options = &self.export.options;
         let site = crate::site_labels(&self.cx);
-        let host_targets = self.cx.host_targets.borrow().clone();
+        let host_targets = self.cx.targets.of_hosts();
         page.series.retain(|series| {
             let mut selecting = options
                 .metrics

@@ -87,7 +87,7 @@ fn add_lost_members(
     selectors: &[Selector],
     latest: &mut Vec<Latest>,
 ) -> BTreeMap<String, LabelSet> {
-    let host_targets = cx.host_targets.borrow().clone();
+    let host_targets = cx.targets.of_hosts();
     let mut all = BTreeMap::new();
     for node in NodeSelector::all().select(&cx.host.table()) {
         let labels = node.record.target_labels();

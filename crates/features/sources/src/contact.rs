@@ -7,7 +7,7 @@
 //! holds the target's alerts.
 
 use parking_lot::Mutex;
-use peermon_model::{MemberState, NodeEntry, Snapshot};
+use peermon_model::{InstanceAndJob, MemberState, NodeEntry, Snapshot};
 use peermon_runtime::{Context, ReceiverReach};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,9 +20,10 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Members that are lost within this time of each other were probably lost for the same reason.
 const SAME_CAUSE: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The time before each probe of the receivers.
+const PROBE_PAUSE: Duration = Duration::from_secs(2);
 
-/// The instance and job of each of some targets.
-pub(crate) type TargetSet = BTreeSet<(String, String)>;
+pub(crate) type TargetSet = BTreeSet<InstanceAndJob>;
 
 /// Where the address of a target is, seen from the node that polls it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,6 +47,8 @@ struct State {
     standing: Standing,
     /// The number of other members that were alive at the last update.
     alive: usize,
+    /// The result of the last probe of the receivers since `standing` changed.
+    receivers: ReceiverReach,
     /// When a target on another machine last answered.
     answered: Option<Instant>,
     /// Whether this node polls a target that is [`Location::Outside`].
@@ -157,7 +160,7 @@ impl Contact {
     pub(crate) fn set_withheld(
         &self,
         cx: &Context,
-        target: (String, String),
+        target: InstanceAndJob,
         is_withheld: bool,
     ) -> bool {
         let mut state = self.0.lock();
@@ -174,23 +177,51 @@ impl Contact {
     }
 
     /// Takes the news that this node no longer polls a target.
-    pub(crate) fn forget(&self, cx: &Context, target: &(String, String)) {
+    pub(crate) fn forget(&self, cx: &Context, target: &InstanceAndJob) {
         let mut state = self.0.lock();
         if state.withheld.remove(target) | state.regained.remove(target) {
             state.publish(cx);
         }
     }
 
+    /// Probes the receivers for as long as this node may be cut off.
+    pub(crate) async fn probe_receivers(&self, cx: &Context) {
+        let mut state = cx.targets.watch_state();
+        while state.wait_for(|state| state.is_cut_off).await.is_ok() {
+            // A starting node doubts too, until it has heard from the others.
+            sleep(PROBE_PAUSE).await;
+            let Some(asked) = self.open_doubt() else {
+                continue;
+            };
+            let reach = cx.probe_receivers().await;
+            tracing::debug!(?reach, "looked for a receiver on another machine");
+            // If the doubt has begun anew, the answer is about an earlier time.
+            if self.open_doubt() == Some(asked) {
+                self.0.lock().receivers = reach;
+            }
+        }
+    }
+
+    /// Returns since when this node has been doubtful, unless a receiver has answered.
+    fn open_doubt(&self) -> Option<Instant> {
+        let state = self.0.lock();
+        match state.standing {
+            Standing::Doubtful { since } if state.receivers != ReceiverReach::Answered => {
+                Some(since)
+            }
+            _ => None,
+        }
+    }
+
     /// Follows the table and the receivers.
     fn update(&self, cx: &Context) -> Standing {
         let table = cx.host.table();
-        let receivers = *cx.receiver_reach.borrow();
         let mut state = self.0.lock();
         let alive = others(&table)
             .filter(|node| node.state == MemberState::Alive)
             .count();
         let has_lost_more = alive < std::mem::replace(&mut state.alive, alive);
-        match (state.standing, has_lost_half(&table), receivers) {
+        match (state.standing, has_lost_half(&table), state.receivers) {
             (Standing::Connected, true, _) => {
                 let since = Instant::now();
                 state.change(
@@ -233,18 +264,16 @@ impl State {
             "this node's contact with the network changed"
         );
         self.standing = standing;
-        cx.receiver_reach.send_replace(match standing {
-            Standing::Doubtful { .. } => ReceiverReach::Wanted,
-            Standing::Connected | Standing::Confirmed => ReceiverReach::Unwanted,
-        });
+        self.receivers = ReceiverReach::Unanswered;
         self.publish(cx);
     }
 
     fn publish(&self, cx: &Context) {
-        let unpolled = &self.unplaced | &self.withheld;
-        cx.unpolled_targets.send_replace(unpolled);
-        let taken = &(&self.taken | &self.regained) - &self.withheld;
-        cx.taken_targets.send_replace(taken);
+        cx.targets.target_writer().update(|state| {
+            state.unpolled = &self.unplaced | &self.withheld;
+            state.taken = &(&self.taken | &self.regained) - &self.withheld;
+            state.is_cut_off = matches!(self.standing, Standing::Doubtful { .. });
+        });
     }
 }
 

@@ -22,7 +22,6 @@ use peermon_model::{Labels, Principal, Selector, Series, SeriesId, SeriesKey, Ti
 use peermon_runtime::{Context, FirstPoll};
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -80,8 +79,7 @@ impl Endings {
         });
         cx.bus.end_foreign(series.map(|series| (series, time)));
 
-        let poll = FirstPoll { key, time };
-        cx.first_polls.send(Arc::new(poll)).ok();
+        cx.targets.target_writer().announce(FirstPoll { key, time });
     }
 
     /// Ends a target that this node does not poll, with its other instances. `key` is that of its

@@ -425,7 +425,7 @@ impl Runner {
                 let endings = &self.pool.endings;
                 endings.take_over(self.env.spec(), own.clone(), poll.time);
             }
-            self.cx.first_polls.send(Arc::new(poll)).ok();
+            self.cx.targets.target_writer().announce(poll);
         }
     }
 

@@ -16,7 +16,7 @@
 
 use crate::advertised_names::OwnNames;
 use crate::api::SourceState;
-use crate::contact::Location;
+use crate::contact::{Location, TargetSet};
 use crate::discovery::{List, Mechanism, PINS_KEY};
 use crate::endings::RETENTION;
 use crate::env::Env;
@@ -62,8 +62,8 @@ pub(crate) fn start(manager: &Arc<Manager>) {
     let cx = &manager.cx;
     // Rules can run before the first plan.
     let members = Cluster::new(&cx.host.table(), std::iter::empty()).without_targets();
-    cx.host_targets
-        .send_replace(HostTargets::new(members, cx.bus.builtin()));
+    let targets = HostTargets::new(members, cx.bus.builtin());
+    cx.targets.target_writer().set_of_hosts(targets);
 
     let stop = CancellationToken::new();
     let stopped = stop.clone();
@@ -129,8 +129,8 @@ struct Plan {
     elsewhere: BTreeSet<TargetId>,
     /// The polled targets whose machines are off.
     off: BTreeSet<TargetId>,
-    /// The instance and job of each target that no running node may poll.
-    unpolled: BTreeSet<(String, String)>,
+    /// The targets that no running node may poll.
+    unpolled: TargetSet,
     /// The labels of the targets that stand for each member.
     host_targets: BTreeMap<String, Vec<LabelSet>>,
     polled: Arc<PolledTargets>,
@@ -171,6 +171,10 @@ impl Scheduler {
         let _endings = AbortOnDropHandle::new(peermon_platform::spawn({
             let (cx, pool) = (cx.clone(), Arc::clone(&pool));
             async move { pool.endings.run(&cx).await }
+        }));
+        let _probes = AbortOnDropHandle::new(peermon_platform::spawn({
+            let (cx, pool) = (cx.clone(), Arc::clone(&pool));
+            async move { pool.contact.probe_receivers(&cx).await }
         }));
         let mut has_new_jobs = true;
         loop {
@@ -227,7 +231,8 @@ impl Scheduler {
         let movable = jobs.values().filter(|job| job.spec.has_one_owner());
         let movable = BTreeSet::from_iter(movable.map(|job| job.name().to_string()));
         let has_movable = !movable.is_empty();
-        self.manager.cx.movable_sources.send_replace(movable);
+        let targets = self.manager.cx.targets.target_writer();
+        targets.update(|state| state.movable_sources = movable);
         let pins = has_movable.then(|| (PINS_KEY.into(), Some(NodeSelector::all())));
         let wanted = wanted.chain(pins);
         self.manager.discovery.set_wanted(&wanted.collect());
@@ -331,11 +336,11 @@ impl Scheduler {
         self.manager.similar_names.send_if_modified(|old| {
             std::mem::replace(old, std::mem::take(&mut plan.similar_names)) != *old
         });
-        cx.polled_targets.send_replace(Arc::clone(&plan.polled));
+        let targets = cx.targets.target_writer();
+        targets.update(|state| state.polled = Arc::clone(&plan.polled));
         let unplaced = std::mem::take(&mut plan.unpolled);
         self.pool.contact.set_unplaced(&cx, unplaced);
-        cx.host_targets
-            .send_if_modified(|old| std::mem::replace(old, host_targets) != *old);
+        targets.set_of_hosts(host_targets);
 
         self.retry = (!plan.refused.is_empty()).then(|| Instant::now() + SELECTION_INTERVAL);
         let cut = self

@@ -77,7 +77,10 @@ async fn repeat_missing(cx: Context, runners: Vec<Weak<Runner>>) {
     let mut last_scrapes = BTreeMap::new();
     for series in &answer.series {
         let [instance, job] = [INSTANCE, JOB].map(|name| series.labels.get(name).cloned());
-        if let (Some(target), Some((_, seconds))) = (instance.zip(job), series.points.last()) {
+        if let (Some(instance), Some(job), Some((_, seconds))) =
+            (instance, job, series.points.last())
+        {
+            let target = peermon_model::InstanceAndJob { instance, job };
             last_scrapes.insert(target, Timestamp::from_seconds(*seconds));
         }
     }

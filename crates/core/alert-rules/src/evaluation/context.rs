@@ -4,7 +4,7 @@ use crate::cluster::snapshot::{NodeSnapshot, is_live};
 use crate::definition::compiled::series_group::GroupFilter;
 use crate::definition::compiled::{CompiledRule, Scope};
 use peermon_alert_template as template;
-use peermon_model::{NodeEntry, Principal};
+use peermon_model::{InstanceAndJob, NodeEntry, Principal};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,12 +54,12 @@ pub struct EvalContext<'a> {
 pub struct Placement {
     /// The names of the sources whose targets can move between nodes.
     pub movable_sources: BTreeSet<String>,
-    /// The instance and job of each target that exists, but that no running node may poll. While this node is cut off,
+    /// The targets that exist, but that no running node may poll. While this node is cut off,
     /// the targets that do not answer it are listed too.
-    pub unpolled: BTreeSet<(String, String)>,
-    /// The instance and job of each target that has moved to this node from another poller. This node's first poll can
+    pub unpolled: BTreeSet<InstanceAndJob>,
+    /// The targets that have moved to this node from another poller. This node's first poll can
     /// come up to one polling interval after the move.
-    pub taken: BTreeSet<(String, String)>,
+    pub taken: BTreeSet<InstanceAndJob>,
     /// Whether this node may have lost its network. If so, nodes that it cannot reach may be polling the targets in
     /// `unpolled`.
     pub is_cut_off: bool,

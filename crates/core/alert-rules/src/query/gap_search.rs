@@ -10,7 +10,7 @@ use crate::evaluation::context::EvalContext;
 use crate::evaluation::gap::{Gap, GapCause, HOLD_MAX, LOOKBACK};
 use crate::evaluation::ranges::RangeSeries;
 use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB};
-use peermon_model::{LabelSet, NodeEntry, Selector, Snapshot, Timestamp};
+use peermon_model::{InstanceAndJob, LabelSet, NodeEntry, Selector, Snapshot, Timestamp};
 use peermon_targets::{Holdings, Summary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub struct Inputs {
     /// The time of the latest poll of each requested instance. Filled only if a stopped node's history has no copy.
     pub polls: BTreeMap<String, Timestamp>,
     /// The instance and job of each requested target of which no poll can be read. Filled together with `polls`.
-    pub unread_targets: BTreeSet<(String, String)>,
+    pub unread_targets: BTreeSet<InstanceAndJob>,
     /// Whether the query for these inputs failed. Every node that has not answered then counts as a gap.
     pub is_unknown: bool,
 }
@@ -183,11 +183,12 @@ impl Search<'_> {
                 .filter(|input| input.until > self.request.time)
         };
         let has_only_stale_samples = self.eval.rule.is_per_instance()
-            || present().all(|input| unpolled.contains(&(input.instance.into(), input.job.into())));
+            || present()
+                .all(|input| unpolled.contains(&InstanceAndJob::new(input.instance, input.job)));
         let selected = unpolled
             .iter()
-            .filter(|(instance, job)| self.may_select(instance, job));
-        selected.map(move |(instance, job)| Gap {
+            .filter(|InstanceAndJob { instance, job }| self.may_select(instance, job));
+        selected.map(move |InstanceAndJob { instance, job }| Gap {
             has_only_stale_samples: self.eval.placement.is_cut_off
                 || (has_only_stale_samples
                     && present().any(|input| input.instance == instance && input.job == job)),
@@ -199,7 +200,7 @@ impl Search<'_> {
     /// that has no current value. The aggregate has no `instance` label to show which target it lacks, so the gap names
     /// the first unpolled target.
     fn unrecorded(&self) -> Option<Gap> {
-        let (instance, _) = self.eval.placement.unpolled.first()?;
+        let instance = &self.eval.placement.unpolled.first()?.instance;
         let is_wanted =
             self.request.reads_records && self.request.instances.as_ref()?.contains(NO_INSTANCE);
         let has_value = self
@@ -386,12 +387,14 @@ impl Search<'_> {
         let unpolled = &self.eval.placement.unpolled;
         let awaited = inputs.unread_targets.difference(unpolled);
         awaited
-            .filter(|(instance, job)| {
+            .filter(|InstanceAndJob { instance, job }| {
                 node.instances.may_contain(instance)
                     && self.selector.matches_label(INSTANCE, instance)
                     && self.selector.matches_label(JOB, job)
             })
-            .map(|(instance, job)| Gap::new(node.name, instance, job, GapCause::Unanswered))
+            .map(|InstanceAndJob { instance, job }| {
+                Gap::new(node.name, instance, job, GapCause::Unanswered)
+            })
             .collect()
     }
 
@@ -448,7 +451,7 @@ impl Search<'_> {
     /// lost. The copy then confirms no alert until this side has polled the target. If this side may not poll it,
     /// [`Search::unpolled`] decides.
     fn may_be_polled_apart(&self, input: &Input<'_>) -> bool {
-        let target = (input.instance.into(), input.job.into());
+        let target = InstanceAndJob::new(input.instance, input.job);
         self.combines_targets()
             && self.eval.snapshot.is_minority()
             && !self.eval.placement.unpolled.contains(&target)

@@ -25,7 +25,9 @@ fn alert_stays_open_while_its_target_has_no_poller() {
     }
 
     // One target was given to nodes that are down, and no query finds either.
-    placement.unpolled.insert(("db".into(), "web".into()));
+    placement
+        .unpolled
+        .insert(peermon_model::InstanceAndJob::new("db", "web"));
     node.alerter.handle_placement(placement);
     node.run_without_data(1200);
     assert_eq!(
@@ -190,7 +192,7 @@ fn new_poller_computes_the_timers_from_the_past() {
 fn moved_target_is_evaluated_before_its_first_sample_and_only_while_it_stays() {
     let mut node = Node::with_rules("a = { when = 'x > 5', interval = '10s' }");
     node.alerter.handle_placement(Placement {
-        taken: [("db".into(), "web".into())].into(),
+        taken: [peermon_model::InstanceAndJob::new("db", "web")].into(),
         ..Placement::default()
     });
     for is_takeover in [true, false] {
@@ -213,7 +215,7 @@ fn moved_target_is_evaluated_before_its_first_sample_and_only_while_it_stays() {
 fn alert_on_the_last_sample_of_another_poller_starts_before_the_takeover() {
     let mut node = Node::with_rules("a = { when = 'x > 5', interval = '10s' }");
     node.alerter.handle_placement(Placement {
-        taken: [("db".into(), "web".into())].into(),
+        taken: [peermon_model::InstanceAndJob::new("db", "web")].into(),
         ..Placement::default()
     });
     let request = node.next_query();

@@ -12,7 +12,7 @@ use peermon_api::Error;
 use peermon_api::history::HistoryGap;
 use peermon_api::query::{Evaluate, IncompleteRecord};
 use peermon_model::names::{INSTANCE, JOB, NAME_LABEL, NO_INSTANCE, NODE_JOB, UP};
-use peermon_model::{LabelSet, MatchOperator, Selector, Timestamp};
+use peermon_model::{InstanceAndJob, LabelSet, MatchOperator, Selector, Timestamp};
 use peermon_promql::{Grid, LOOKBACK, Millis, Query};
 use peermon_runtime::{Context, is_live, now};
 use std::collections::BTreeSet;
@@ -301,7 +301,7 @@ impl<'a> Queries<'a> {
 
     /// Fills [`Inputs::polls`] and [`Inputs::unread_targets`].
     async fn read_polls(&mut self, inputs: &mut Inputs) -> Result<(), Error> {
-        let targets = Arc::clone(&self.cx.polled_targets.borrow());
+        let targets = Arc::clone(&self.cx.targets.state().polled);
         let requested = match &self.instances {
             Some(names) => Vec::from_iter(names.iter().flat_map(|name| targets.of(name))),
             None => Vec::from_iter(targets.all()),
@@ -448,8 +448,8 @@ impl<'a> Queries<'a> {
     }
 }
 
-fn instance_and_job(labels: &LabelSet) -> Option<(String, String)> {
-    Some((labels.get(INSTANCE)?.into(), labels.get(JOB)?.into()))
+fn instance_and_job(labels: &LabelSet) -> Option<InstanceAndJob> {
+    Some(InstanceAndJob::new(labels.get(INSTANCE)?, labels.get(JOB)?))
 }
 
 fn parse(text: &str) -> Result<Query, Error> {

@@ -93,7 +93,7 @@ impl Samples {
         let mut samples = Samples {
             groups: Vec::new(),
             end: end.as_millis(),
-            host_targets: cx.host_targets.borrow().clone(),
+            host_targets: cx.targets.of_hosts(),
             memory: cx.memory.for_request(&Principal::Rule("takeover".into())),
         };
         let mut alike = BTreeMap::<_, Vec<_>>::new();

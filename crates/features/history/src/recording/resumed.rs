@@ -29,9 +29,9 @@ struct Target {
     resumed: Option<Millis>,
 }
 
-/// Follows [`Context::first_polls`].
+/// Follows [`Targets::first_polls`](peermon_runtime::Targets::first_polls).
 pub(crate) fn start(cx: &Context, worker: &Worker) {
-    let polls = Arc::new(Mutex::new(cx.first_polls.subscribe()));
+    let polls = Arc::new(Mutex::new(cx.targets.first_polls()));
     let state = (cx.clone(), worker.clone(), polls);
     cx.supervise(
         "resumed targets",

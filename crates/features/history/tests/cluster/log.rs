@@ -186,7 +186,7 @@ fn first_poll(cx: &Context, rack: Option<&str>, time: Timestamp, metrics: &[&str
     cx.bus
         .publish([SOURCE_UP].iter().chain(metrics).map(point).collect());
     let key = key(SOURCE_UP);
-    cx.first_polls.send(FirstPoll { key, time }.into()).ok();
+    cx.targets.target_writer().announce(FirstPoll { key, time });
 }
 
 /// Waits until the metric `ended` has no value, and returns the sorted names of the `app_` metrics that have one.

@@ -94,12 +94,10 @@ struct Candidate {
 
 impl Target {
     /// Returns the two labels by which rules know it.
-    pub(crate) fn instance_and_job(&self) -> (String, String) {
-        let label = |name| self.labels.get(name).unwrap_or_default().to_string();
-        (
-            label(peermon_model::names::INSTANCE),
-            label(peermon_model::names::JOB),
-        )
+    pub(crate) fn instance_and_job(&self) -> peermon_model::InstanceAndJob {
+        use peermon_model::names::{INSTANCE, JOB};
+        let label = |name| self.labels.get(name).unwrap_or_default();
+        peermon_model::InstanceAndJob::new(label(INSTANCE), label(JOB))
     }
 
     pub(crate) fn instance(&self) -> Option<&str> {

@@ -222,7 +222,10 @@ impl Sim {
     pub(crate) async fn make_unaware(&self, host: usize, member: usize) {
         TAP.lock().unlisted.insert(self.id(host), self.id(member));
         // This makes the driver read the table again.
-        self.context(host).await.host_targets.send_modify(|_| ());
+        let targets = self.context(host).await.targets;
+        let of_hosts = targets.of_hosts();
+        targets.target_writer().set_of_hosts(Default::default());
+        targets.target_writer().set_of_hosts(of_hosts);
     }
 }
 

@@ -6,7 +6,9 @@ use crate::query::EvaluateRule;
 use crate::testing::{ago, compile, snapshot_at, two_nodes};
 use peermon_alert_template::Context;
 use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
-use peermon_model::{Extension, MemberState, NodeEntry, NodeId, Record, Unit, Vitals};
+use peermon_model::{
+    Extension, InstanceAndJob, MemberState, NodeEntry, NodeId, Record, Unit, Vitals,
+};
 use peermon_targets::Holdings;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -153,7 +155,7 @@ fn inputs(case: &Case) -> Inputs {
     }
     let unread = case
         .unread_job
-        .map(|job| (case.instance.into(), job.into()));
+        .map(|job| InstanceAndJob::new(case.instance, job));
     inputs.unread_targets.extend(unread);
     inputs
 }

@@ -31,7 +31,8 @@ use peermon_expr::nodeset::fold;
 use peermon_model::memory::{Ledger, Pool};
 use peermon_model::names::{IMPORT_SOURCE, JOB, SOURCE_UP};
 use peermon_model::{
-    HostTargets, Instant, LabelSet, NodeEntry, Point, Principal, Selector, Series, Timestamp,
+    HostTargets, InstanceAndJob, Instant, LabelSet, NodeEntry, Point, Principal, Selector, Series,
+    Timestamp,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -519,7 +520,8 @@ impl ActiveRule {
     /// waiting for their first samples. Cancels the takeover if a target has moved away before its first poll. `name`
     /// is this node's name.
     pub fn handle_placement(&mut self, name: &str, old: &Placement, new: &Placement) {
-        for pair @ (instance, job) in new.taken.symmetric_difference(&old.taken) {
+        for target @ InstanceAndJob { instance, job } in new.taken.symmetric_difference(&old.taken)
+        {
             let may_select = self
                 .rule
                 .selectors_for(instance)
@@ -528,7 +530,7 @@ impl ActiveRule {
                 self.groups.set_awaited(
                     self.rule.series_group(instance, job),
                     job,
-                    new.taken.contains(pair),
+                    new.taken.contains(target),
                 );
             }
         }

@@ -63,7 +63,7 @@ impl Choice {
         let named = named.map(|name| if name.is_empty() { NO_INSTANCE } else { name });
         let mut metrics = selectors.iter().map(|one| builtin.find(one.name()?));
         Choice {
-            is_about_hosts: scope.cx.movable_sources.borrow().is_empty()
+            is_about_hosts: scope.cx.targets.state().movable_sources.is_empty()
                 && metrics.all(|metric| metric.is_some()),
             named: named.map(String::from).collect(),
             live,

@@ -390,10 +390,11 @@ impl Distribution<'_> {
         let has_unpolled = self
             .scope
             .cx
-            .unpolled_targets
-            .borrow()
+            .targets
+            .state()
+            .unpolled
             .iter()
-            .any(|(instance, _)| targets.may_contain(instance));
+            .any(|target| targets.may_contain(&target.instance));
         self.task.absences.explain(entry, &times)
             || (has_unpolled && !self.task.absences.is_off_since(&entry.node, times.start))
     }

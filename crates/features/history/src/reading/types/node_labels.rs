@@ -29,7 +29,7 @@ impl NodeLabels {
     /// Makes [`NodeLabels::matches`] hide a member's built-in series if a scraped target, such as a node_exporter
     /// on the same machine, supplies them too.
     pub(crate) fn with_host_targets(mut self, cx: &peermon_runtime::Context) -> NodeLabels {
-        self.host_targets = cx.host_targets.borrow().clone();
+        self.host_targets = cx.targets.of_hosts();
         self
     }
 
