@@ -1,48 +1,39 @@
 //! Alerts and actions in the daemon.
 //!
-//! This crate connects [`peermon_alert`] to cluster settings, the sample bus and peer connections,
-//! delivers notifications to receivers, and serves the endpoints in [`api`].
+//! This crate connects [`peermon_alert`], which makes the decisions, to the daemon. A rule passes these stages:
+//!
+//! 1. `editing` checks it, and stores it in the cluster settings.
+//! 2. `configuration` reads it on every node.
+//! 3. `running` feeds it and the samples to the alerter.
+//! 4. `evaluation` runs its queries, and publishes its series.
+//! 5. `reporting` sends its alerts, in the formats of `notify`.
+//! 6. `inspection` shows users its state.
+//!
+//! [`api`] has the types of the endpoints, and [`alertmanager`] Alertmanager's API and configuration file.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
-mod actions;
 pub mod alertmanager;
 pub mod api;
-mod config;
-mod delivery;
-mod driver;
-mod edit;
-mod events;
-mod expansion;
-mod links;
-mod metrics;
-mod mistakes;
+mod configuration;
+mod editing;
+mod evaluation;
+mod inspection;
 mod notify;
-mod preview;
-mod problems;
-mod query;
-mod reach;
-mod reads;
-mod recording;
-mod routes;
-mod senders;
-mod service;
-mod settings;
-mod store;
-mod time_zones;
-mod unmatched;
-mod validate;
-mod warnings;
-mod why;
-mod windows;
+mod reporting;
+mod running;
 
-pub use edit::check_size;
-pub use metrics::ALL as METRICS;
+pub use editing::edit::check_size;
+pub use editing::validate::{check_receiver, check_rule, find_misspelling};
+pub use evaluation::metrics::ALL as METRICS;
+pub use inspection::windows::describe_long_window;
 pub use notify::ReceiverError;
-pub use validate::{check_receiver, check_rule, find_misspelling};
-pub use windows::describe_long_window;
 
+use configuration::config;
+use editing::{edit, unmatched};
+use inspection::{preview, reach, routes, state, why, windows};
 use peermon_runtime::{Context, Feature};
+use running::{driver, service};
 
 /// The alerts feature.
 pub const FEATURE: Feature = Feature {
@@ -54,7 +45,7 @@ pub const FEATURE: Feature = Feature {
 fn start(cx: &Context) {
     let service = service::Service::new(cx);
     let unmatched = unmatched::Unmatched::new(cx);
-    query::register(&service, &unmatched);
+    state::register(&service, &unmatched);
     windows::register(&service);
     edit::register(cx, &unmatched);
     preview::register(cx);

@@ -8,7 +8,7 @@ use super::receivers::KINDS;
 use crate::api::{
     AlertReceiver, AlertingComparison, AlertingMismatch, CompareAlerting, ReceiverKind,
 };
-use crate::settings::{self, FILE_HASH};
+use crate::configuration::settings::{self, FILE_HASH};
 use peermon_alert::routing::{InhibitRule, Route, RoutingConfig};
 use peermon_api::{Caller, Error};
 use peermon_relabel::{RuleConfig, SiteLabels};

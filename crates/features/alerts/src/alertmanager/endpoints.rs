@@ -2,8 +2,10 @@
 
 use super::status;
 use crate::api::{AlertSettingKind, CreateSilence, RemoveAlertSetting};
-use crate::service::Service;
-use crate::{config, edit, query, settings};
+use crate::configuration::{config, settings};
+use crate::editing::edit;
+use crate::inspection::state;
+use crate::running::service::Service;
 use peermon_alert::routing::Router;
 use peermon_alert::{PostedAlert, Silence};
 use peermon_api::{Alert, Call, Caller, Error, ListAlerts, RawRequest, Role, Route};
@@ -281,7 +283,7 @@ async fn select(
         .transpose()
         .map_err(bad_request)?;
     let router = settings::router(&service.cx, &settings::routing(&service.cx));
-    let list = query::list(service, caller, ListAlerts::default()).await?;
+    let list = state::list(service, caller, ListAlerts::default()).await?;
     // This API has no place for a warning.
     if let Some(node) = list.unreachable.first() {
         return Err(Error::Unavailable(format!(

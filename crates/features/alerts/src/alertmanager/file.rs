@@ -224,7 +224,7 @@ fn read_matchers(fields: &mut Fields<'_>, prefix: &str) -> Matchers {
         let parsed = node.text().unwrap_or_default().parse();
         node.check(parsed.and_then(|parsed| matchers.append(parsed)));
     }
-    if let Some(note) = crate::mistakes::literal_pattern(&matchers) {
+    if let Some(note) = crate::editing::mistakes::literal_pattern(&matchers) {
         fields.node.note(note);
     }
     matchers

@@ -1,9 +1,10 @@
 //! The task that feeds samples, settings and time to the alerter.
 
 use crate::api::{AlertReceiver, ReceiverKind};
-use crate::metrics::Metrics;
-use crate::service::{Service, revoked_nodes};
-use crate::{delivery, senders, settings};
+use crate::configuration::{senders, settings};
+use crate::evaluation::metrics::Metrics;
+use crate::reporting::delivery;
+use crate::running::service::{Service, revoked_nodes};
 use peermon_alert::{ActiveRule, Alerter, NodeSnapshot, Placement, default_rules};
 use peermon_model::Selector;
 use peermon_model::names::SOURCE_UP;
@@ -386,7 +387,7 @@ mod tests {
             "page": {"token": 0, "after": 0, "upto": 0, "is_last": false, "changes": {"entries": [entry]}},
         });
         let request: SyncLog = serde_json::from_value(request).expect("a valid request");
-        let file = crate::store::path(&cx);
+        let file = crate::running::store::path(&cx);
         let is_stored = || Some(std::fs::read_to_string(&file).ok()?.contains("forged"));
         eventually("the entry to be stored", async || {
             cluster

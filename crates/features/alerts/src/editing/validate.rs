@@ -1,9 +1,9 @@
 //! Checks rules and receivers before they are stored.
 
 use crate::api::{AlertReceiver, ReceiverKind};
-use crate::metrics;
+use crate::configuration::settings::SECRET;
+use crate::evaluation::metrics;
 use crate::notify::ReceiverError;
-use crate::settings::SECRET;
 use peermon_alert::prometheus::severity_mistake;
 use peermon_alert::{
     AlertRule, CompiledRule, MEMBER_METRICS, Routing, RuleError, RuleMistake, check_name,
@@ -239,7 +239,9 @@ pub(crate) fn receiver(
             .map_err(ReceiverError::Nodes)?;
     }
     match &receiver.home {
-        Some(home) if crate::senders::allowed(receiver, &cx.host.table()).is_empty() => {
+        Some(home)
+            if crate::configuration::senders::allowed(receiver, &cx.host.table()).is_empty() =>
+        {
             Err(ReceiverError::ExcludedHome(home.clone()))
         }
         _ => Ok(()),
@@ -289,7 +291,7 @@ pub fn check_receiver(name: &str, receiver: &AlertReceiver) -> Result<(), Receiv
     check_routing(&receiver.routing)?;
     let mut stored = receiver.clone();
     keep_alive(&mut stored);
-    crate::mistakes::conflict(&stored)
+    crate::editing::mistakes::conflict(&stored)
         .map_or(Ok(()), |conflict| Err(ReceiverError::Invalid(conflict)))
 }
 

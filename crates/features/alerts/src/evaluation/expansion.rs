@@ -1,6 +1,6 @@
 //! Runs the queries of a rule's templates, and expands these on a blocking thread.
 
-use crate::reads::queries::elements;
+use crate::evaluation::reads::queries::elements;
 use peermon_alert::{Expanded, Expansion};
 use peermon_api::Error;
 use peermon_api::query::Evaluate;

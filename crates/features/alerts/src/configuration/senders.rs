@@ -1,7 +1,7 @@
 //! The nodes that may send to a receiver.
 
 use crate::api::{AlertReceiver, ReceiverKind};
-use crate::settings;
+use crate::configuration::settings;
 use peermon_api::Error;
 use peermon_model::{NodeEntry, Snapshot};
 use peermon_runtime::secrets::has_secrets;

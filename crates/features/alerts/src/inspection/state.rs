@@ -4,10 +4,11 @@ use crate::api::{
     AlertReceiver, AlertReceiverView, AlertRuleView, AlertTrial, ListAlertReceivers,
     ListAlertRules, ListSilences, ReceiverKind, SilenceView, TestAlertReceiver,
 };
-use crate::problems::RECEIVER_PROBLEM;
-use crate::service::Service;
-use crate::unmatched::Unmatched;
-use crate::{delivery, settings};
+use crate::configuration::settings;
+use crate::editing::unmatched::Unmatched;
+use crate::reporting::delivery;
+use crate::running::problems::RECEIVER_PROBLEM;
+use crate::running::service::Service;
 use peermon_alert::{ClaimAlerts, ClaimReply, SyncLog, default_rules};
 use peermon_api::{AlertList, Call, Caller, Error, ListAlerts, Route};
 use peermon_model::NodeId;
@@ -72,8 +73,10 @@ async fn rules(
         }
     }
     errors.extend(service.lock().rule_errors());
-    let (mut unmatched, mut notes) =
-        tokio::join!(unmatched.list(), crate::windows::notes(&service));
+    let (mut unmatched, mut notes) = tokio::join!(
+        unmatched.list(),
+        crate::inspection::windows::notes(&service)
+    );
 
     let defaults = default_rules();
     let views = settings::rules(cx).into_iter().map(|(name, rule)| {

@@ -4,7 +4,7 @@ use crate::api::{
     AlertReceiverView, AlertRuleView, AlertStep, AlertStory, ExplainAlert, ListAlertReceivers,
     ListAlertRules, ReceiverKind,
 };
-use crate::events::{ALERT_EVENTS, ATTEMPT_EVENTS, Attempt};
+use crate::reporting::events::{ALERT_EVENTS, ATTEMPT_EVENTS, Attempt};
 use peermon_alert::{CompiledRule, Scope, UNREACHABLE};
 use peermon_api::codec::from_stored_value;
 use peermon_api::history::StoredEventsQuery;
@@ -201,8 +201,8 @@ fn describe_receivers(
     if receivers.clone().next().is_none() {
         return vec!["There is no receiver. See `peermon alert receiver add --help`.".into()];
     }
-    let config = crate::settings::routing(cx);
-    let router = crate::settings::router(cx, &config);
+    let config = crate::configuration::settings::routing(cx);
+    let router = crate::configuration::settings::router(cx, &config);
     let taken = Vec::from_iter(
         alerts
             .iter()

@@ -1,7 +1,7 @@
 //! What the rules that take over the same instances read only once, besides their windows.
 
 use super::samples::{Answer, Samples, Wanted};
-use crate::metrics::rule_metric;
+use crate::evaluation::metrics::rule_metric;
 use parking_lot::Mutex;
 use peermon_alert::{EvaluateRule, SHORT_READ_MAX};
 use peermon_api::Error;

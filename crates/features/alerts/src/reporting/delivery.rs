@@ -1,8 +1,9 @@
 //! Sends notifications and runs actions.
 
 use crate::api::{AlertReceiver, ReceiverKind};
+use crate::configuration::{config, settings};
 use crate::notify::{Delivery, Error, Integration, Message, command};
-use crate::{config, events, links, settings};
+use crate::reporting::{events, links};
 use peermon_alert::template::Templates;
 use peermon_alert::{AlertAction, Notification, NotifiedAlert, SEND_TIMEOUT, SendOutcome};
 use peermon_api::{Alert, AlertSeverity, AlertState};

@@ -1,7 +1,8 @@
 //! Checks that the possible senders can reach their receivers.
 
 use crate::api::{CheckAlertReceivers, CheckOutcome, ReceiverCheck, ReceiverKind};
-use crate::{delivery, senders, settings};
+use crate::configuration::{senders, settings};
+use crate::reporting::delivery;
 use futures_util::{StreamExt, stream};
 use peermon_alert::SendOutcome;
 use peermon_api::{Call, Caller, Error, Route};

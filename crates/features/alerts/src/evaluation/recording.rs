@@ -1,7 +1,7 @@
 //! Publishes the results of recording rules, and the `ALERTS` of alerting rules, on the bus.
 
-use crate::metrics::{INCOMPLETE, rule_metric};
-use crate::reads::queries;
+use crate::evaluation::metrics::{INCOMPLETE, rule_metric};
+use crate::evaluation::reads::queries;
 use parking_lot::Mutex;
 use peermon_alert::{AlertRule, Element, GroupFilter, Recording, Scope};
 use peermon_model::Principal;

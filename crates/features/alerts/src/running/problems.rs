@@ -1,7 +1,7 @@
 //! The faults of alerting itself, as `peermon status` shows them.
 
-use crate::delivery;
 use crate::notify::{Delivery, Error};
+use crate::reporting::delivery;
 use peermon_alert::{Alerter, DropReason, NodeSnapshot, Note, ReceiverStatus};
 use peermon_api::history::HistoryGap;
 use peermon_model::units;

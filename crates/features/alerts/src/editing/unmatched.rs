@@ -3,8 +3,9 @@
 //! A selector is first looked up on the local bus, which needs no request to other nodes, and then in
 //! the history of the cluster. All running nodes must answer. Stopped ones whose history has no copy are named.
 
-use crate::reads::queries::copied_nodes;
-use crate::{settings, validate};
+use crate::configuration::settings;
+use crate::editing::validate;
+use crate::evaluation::reads::queries::copied_nodes;
 use parking_lot::Mutex;
 use peermon_alert::{AlertRule, CompiledRule, MEMBER_METRICS, default_rules};
 use peermon_api::query::{Evaluate, LabelList, LabelListing, ListLabels};

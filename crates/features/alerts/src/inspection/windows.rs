@@ -1,6 +1,6 @@
 //! Says what a long window means for its rule: that history is too short for it, or that the rule runs less often.
 
-use crate::service::Service;
+use crate::running::service::Service;
 use futures_util::future::join_all;
 use peermon_alert::{AlertRule, SHORT_READ_MAX, default_rules};
 use peermon_api::history::{Sizing, SizingQuery};

@@ -1,7 +1,8 @@
 //! Replays a rule over stored samples or membership events.
 
 use crate::api::{AlertEpisode, AlertPreview, PreviewAlertRule, Seconds};
-use crate::{settings, validate};
+use crate::configuration::settings;
+use crate::editing::validate;
 use peermon_alert::replay::{self, EPISODES_MAX, PastResults, RangeSeries, Ranges, Replay};
 use peermon_alert::{AlertAction, AlertRule, CompiledRule, Condition, Scope, Steps};
 use peermon_api::history::StoredEventsQuery;

@@ -1,12 +1,14 @@
 //! The node's [`Alerter`], and the tasks that carry out its outputs.
 
-use crate::actions::Actions;
-use crate::events::Fate;
-use crate::expansion::expand;
-use crate::problems::Faults;
-use crate::reads::{Reads, Sink};
-use crate::recording::Recorder;
-use crate::{delivery, events, settings, store};
+use crate::configuration::settings;
+use crate::evaluation::expansion::expand;
+use crate::evaluation::reads::{Reads, Sink};
+use crate::evaluation::recording::Recorder;
+use crate::reporting::actions::Actions;
+use crate::reporting::events::Fate;
+use crate::reporting::{delivery, events};
+use crate::running::problems::Faults;
+use crate::running::store;
 use parking_lot::{Mutex, MutexGuard};
 use peermon_alert::{
     Alerter, AttemptId, CompiledRule, EvaluateRule, FillWindows, NodeSnapshot, Notification,
@@ -256,7 +258,7 @@ impl Service {
             Output::Publish(recording) => {
                 self.recorder.lock().publish(cx, &recording);
                 if recording.is_handover && recording.rule.is_recording() {
-                    Box::pin(crate::recording::finish_handover(
+                    Box::pin(crate::evaluation::recording::finish_handover(
                         cx,
                         &self.recorder,
                         &recording,

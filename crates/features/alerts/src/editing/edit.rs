@@ -4,10 +4,13 @@ use crate::api::{
     AlertChange, AlertDifference, AlertEffect, AlertReceiver, AlertSettingKind, ApplyAlerts,
     CreateSilence, RemoveAlertSetting, SilenceView,
 };
-use crate::senders::{LocalNode, describe_home, require_standby};
-use crate::settings::{DRAIN_LIMIT, FILE_HASH, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES};
-use crate::unmatched::Unmatched;
-use crate::{settings, time_zones, validate, warnings};
+use crate::configuration::senders::{LocalNode, describe_home, require_standby};
+use crate::configuration::settings;
+use crate::configuration::settings::{
+    DRAIN_LIMIT, FILE_HASH, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES,
+};
+use crate::editing::unmatched::Unmatched;
+use crate::editing::{time_zones, validate, warnings};
 use peermon_alert::routing::{Router, RoutingConfig, Zone};
 use peermon_alert::{AlertRule, Silence, default_rules};
 use peermon_api::statement::NodeSetting;

@@ -1,7 +1,7 @@
 //! Finds valid receivers and actions that would have no effect.
 
 use crate::api::{AlertReceiver, ApplyAlerts, ReceiverKind};
-use crate::settings::{self, SECRET};
+use crate::configuration::settings::{self, SECRET};
 use futures_util::future::join_all;
 use peermon_alert::routing::ALL_LABELS;
 use peermon_alert::{AlertRule, MEMBER_METRICS, Routing, UNREACHABLE};
@@ -55,7 +55,7 @@ pub(crate) async fn of_request(cx: &Context, request: &ApplyAlerts) -> Vec<Strin
             warnings.extend(
                 reason.map(|reason| format!("receiver {name} would get no alerts: {reason}")),
             );
-            let literal = crate::mistakes::literal_pattern(&receiver.routing.matchers);
+            let literal = crate::editing::mistakes::literal_pattern(&receiver.routing.matchers);
             warnings.extend(literal.map(|note| format!("receiver {name}: {note}")));
             let labels = receiver.routing.group_by.iter();
             let unknown = labels.filter_map(|label| unknown_label(cx, &rules, label));
@@ -107,7 +107,7 @@ async fn of_target(cx: &Context, name: &str, receiver: &AlertReceiver) -> Option
 
 fn local_name(table: LocalTable, name: &str) -> LocalName {
     LocalName {
-        section: crate::config::KEY.into(),
+        section: crate::configuration::config::KEY.into(),
         table,
         name: name.into(),
     }

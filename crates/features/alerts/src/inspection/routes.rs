@@ -1,7 +1,7 @@
 //! Shows the routes, and which of them an alert takes.
 
 use crate::api::{AlertRouteView, AlertRoutes, ListAlertRoutes};
-use crate::settings;
+use crate::configuration::settings;
 use peermon_alert::prometheus::severity;
 use peermon_api::{Caller, Error};
 use peermon_model::{Labels, Matchers};
