@@ -2,7 +2,7 @@
 
 use crate::gossip::TABLE;
 use crate::{Target, describe, samples, text, texts};
-use peermon_alert::{AlertRule, CompiledRule, Seconds, replay};
+use peermon_alert::{AlertRule, CompiledRule, Seconds, preview};
 use peermon_expr::{Compiled, Expression, NodeRow, NodeSchema, nodeset};
 use peermon_model::{Escaping, IpPrefix, NodeId, NodeName, Selector, SeriesKey, ZoneName, units};
 use peermon_placement::Label;
@@ -120,7 +120,7 @@ pub(crate) fn replay_rule(rule: &AlertRule) -> Option<()> {
     }
     let times = (0..=samples::ROUNDS).map(samples::time);
     let budget = small_budget();
-    describe(replay::over_storage(
+    describe(preview::over_storage(
         &rule, &TABLE, &storage, &budget, times,
     ));
     Some(())

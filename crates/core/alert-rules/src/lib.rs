@@ -16,14 +16,14 @@
 //! | [`query`] | Evaluates a rule over other nodes' samples, and finds out what the result lacks |
 //! | [`scheduling`] | Decides which node evaluates which series, and when |
 //!
-//! [`replay`] and [`prometheus`] use the same code to preview and to test rules. See `docs/internals/alert-state.md`.
+//! [`preview`] and [`prometheus`] use the same code to preview and to test rules. See `docs/internals/alert-state.md`.
 
 pub mod cluster;
 pub mod definition;
 pub mod evaluation;
+pub mod preview;
 pub mod prometheus;
 pub mod query;
-pub mod replay;
 pub mod scheduling;
 pub mod support;
 #[cfg(test)]

@@ -51,7 +51,7 @@ pub use peermon_alert_rules::scheduling::rules::ISOLATED;
 pub use peermon_alert_rules::tracking::describe::CLOSED_BECAUSE;
 pub use peermon_alert_rules::tracking::expansion::{Expanded, Expansion};
 pub use peermon_alert_rules::tracking::recording::{ALERTS, Recording};
-pub use peermon_alert_rules::{prometheus, replay};
+pub use peermon_alert_rules::{preview, prometheus};
 pub use peermon_alert_template as template;
 pub use peermon_alert_template::{Reason, ZoneOffset};
 pub use saved::{Save, SavedState};

@@ -1,7 +1,7 @@
 //! Requests and responses. [`peermon_api::ListAlerts`] lists the alerts themselves.
 
 pub use crate::notify::ReceiverKind;
-pub use peermon_alert::replay::AlertEpisode;
+pub use peermon_alert::preview::AlertEpisode;
 pub use peermon_alert::routing::{InhibitRule, RoutingConfig};
 pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence};
 use peermon_outbound::config::HttpConfig;

@@ -1,6 +1,6 @@
 //! Rules whose input takes hours to produce on a real daemon, a broken machine or another user.
 
-use peermon_alert::{AlertRule, CompiledRule, default_rules, replay};
+use peermon_alert::{AlertRule, CompiledRule, default_rules, preview};
 use peermon_alerts::api::ApplyAlerts;
 use peermon_api::{Error, ListAlerts};
 use peermon_model::Principal;
@@ -99,7 +99,7 @@ fn file_system_is_filling_only_if_it_will_be_full_within_a_day() {
         let times =
             (0..minutes).map(|minute: u32| Timestamp(0) + Duration::from_mins(minute.into()));
         let episodes =
-            replay::over_storage(&rule, &table, &storage, &FixedBudget::default(), times);
+            preview::over_storage(&rule, &table, &storage, &FixedBudget::default(), times);
         assert_eq!(
             episodes.expect("valid").len(),
             expected,

@@ -7,7 +7,7 @@ mod producers;
 mod takeover;
 mod windows;
 
-use peermon_alert::replay::RangeSeries;
+use peermon_alert::preview::RangeSeries;
 use peermon_alert::{
     AlertRule, Alerter, Element, EvaluateRule, Inputs, NodeSnapshot, Output, Placement, Policy,
     Recording, RuleResult, Save, SavedState, StartId, WindowsRead, default_rules,

@@ -3,7 +3,7 @@
 use crate::api::{AlertEpisode, AlertPreview, PreviewAlertRule, Seconds};
 use crate::configuration::settings;
 use crate::editing::validate;
-use peermon_alert::replay::{self, EPISODES_MAX, PastResults, RangeSeries, Ranges, Replay};
+use peermon_alert::preview::{self, EPISODES_MAX, PastResults, RangeSeries, Ranges, Replay};
 use peermon_alert::{AlertAction, AlertRule, CompiledRule, Condition, Scope, Steps};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::query::Evaluate;
@@ -177,7 +177,7 @@ impl Reader<'_> {
         let nodes = nodes
             .map_or(Ok(NodeSelector::all()), str::parse)?
             .names(&table);
-        let interval = replay::interval(&rule);
+        let interval = preview::interval(&rule);
         let mut schedule = Schedule::new(&range, interval, nodes.len());
 
         let rule = Arc::new(rule);
@@ -351,7 +351,7 @@ impl Reader<'_> {
                 .nodes
                 .retain(|node| names.contains(node.record.name.as_str()));
         }
-        let episodes = self.run(move || replay::over_membership(&rule, &table, &changes, &range));
+        let episodes = self.run(move || preview::over_membership(&rule, &table, &changes, &range));
         episodes
             .await?
             .map_err(|error| Error::Conflict(error.to_string()))
@@ -362,7 +362,7 @@ impl Reader<'_> {
         &mut self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.replay_memory.resize(replay::BYTES_MAX)?;
+        self.replay_memory.resize(preview::BYTES_MAX)?;
         let slot = Arc::clone(&self.slot);
         let memory = std::mem::replace(
             &mut self.replay_memory,

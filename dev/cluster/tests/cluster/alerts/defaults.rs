@@ -1,7 +1,7 @@
 //! Every default rule is quiet without its fault, and fires with it. The rules are unchanged.
 
 use crate::harness::{OWNER, STANDBY, Sim, pass, run};
-use peermon_alert::{CompiledRule, default_rules, replay};
+use peermon_alert::{CompiledRule, default_rules, preview};
 use peermon_collector::{COLLECTORS, FileSystemSize, Root, Round, Setup};
 use peermon_faults::{Fault, kinds};
 use peermon_model::{Instant, LabelSet, NodeId, Sample, Snapshot, Timestamp};
@@ -173,7 +173,7 @@ fn on_host(rule: &str, names: &[&str], update: fn(&mut Host)) {
     let rule = CompiledRule::new(rule, &default_rules()[rule]).expect("a valid rule");
     let table = Snapshot::empty(NodeId([0; 32]));
     let at = |minute| Timestamp(0) + Duration::from_mins(minute);
-    let episodes = replay::over_storage(
+    let episodes = preview::over_storage(
         &rule,
         &table,
         &storage,

@@ -4,8 +4,8 @@ use crate::definition::compiled::CompiledRule;
 use crate::definition::error::RuleError;
 use crate::evaluation::context::{EvalContext, MemberIndex};
 use crate::evaluation::observation::{Element, Observation, elements};
+use crate::preview;
 use crate::prometheus::FileRule;
-use crate::replay;
 use crate::tracking::expansion::{Expanded, Expansion};
 use crate::tracking::recording::{ALERTS, alert_series};
 use crate::tracking::tracker::Tracker;
@@ -161,7 +161,7 @@ impl SimulatedRule {
             true => self.recorded_series(observation),
             false => {
                 let table = Snapshot::empty(NodeId([0; 32]));
-                let snapshot = replay::snapshot(&table, observation.time);
+                let snapshot = preview::snapshot(&table, observation.time);
                 let members = MemberIndex::default();
                 let eval = EvalContext::new(&snapshot, &self.rule, &members, context);
                 let results = &mut observation.when.matches.iter().cloned();

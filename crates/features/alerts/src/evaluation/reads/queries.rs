@@ -3,7 +3,7 @@
 use super::samples::{Answer, SHARED_SPAN_MAX, Samples, Wanted, chunks, restrict};
 use super::shared::Shared;
 use crate::evaluation::metrics::rule_metric;
-use peermon_alert::replay::{RangeSeries, Ranges};
+use peermon_alert::preview::{RangeSeries, Ranges};
 use peermon_alert::{
     CompiledRule, Condition, Element, EvaluateRule, Inputs, Outcome, RuleResult, SHORT_READ_MAX,
     Scope, Steps,

@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt;
 use peermon_alert::EvaluateRule;
-use peermon_alert::replay::RangeSeries;
+use peermon_alert::preview::RangeSeries;
 use peermon_api::Error;
 use peermon_api::history::HistoryGap;
 use peermon_api::query::{InputPart, ReadInputs, WindowSeries};

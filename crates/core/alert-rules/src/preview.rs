@@ -1,4 +1,4 @@
-//! Replays a rule over history, with the same [`Tracker`] code that computes the state of live alerts.
+//! Shows when a rule would have fired, with the same [`Tracker`] code that computes the state of live alerts.
 
 pub use crate::evaluation::ranges::{PastResults, RangeSeries, Ranges};
 
