@@ -291,20 +291,9 @@ impl Log {
         new: &Finished,
         rejected: &mut Rejected,
     ) {
-        let mut new = new.clone();
-        let is_believed = if new.origin == trust.stream.node {
-            new.via.clear();
-            true
-        } else {
-            trust.is_sender() && trust.add_relay(&mut new.via)
-        };
-        if !is_believed || (new.origin != self.me && !trust.keeps_episodes) {
+        let Some(new) = self.believe_finished(trust, new) else {
             return;
-        }
-        if new.origin == self.me && new.run == self.run {
-            new.numbers.remove(self.next_number..u32::MAX);
-        }
-
+        };
         let old = self
             .finished
             .get(&(new.origin, new.run))
@@ -316,15 +305,7 @@ impl Log {
                 return;
             }
         }
-        let growth = merged.size().saturating_sub(old.map_or(0, Finished::size));
-        // Accept a small `Finished` record even if the log is full. Storing it frees memory, because `put_finished`
-        // removes the episodes that it lists.
-        let fits = growth == 0
-            || merged.size() < ENTRY_BASE_BYTES
-            || self.budget.has_spare_room(growth)
-            || (trust.is_sender() && self.budget.has_room(growth));
-        let has_too_many_runs = old.is_none() && self.runs_of(new.origin).count() >= 2 * RUNS_MAX;
-        if !fits || has_too_many_runs || merged.size() > RECORD_BYTES_MAX {
+        if !self.admits_finished(trust, old, &merged) {
             rejected.over_limit += 1;
             return;
         }
@@ -334,6 +315,39 @@ impl Log {
             add_relays(&mut merged.via, &old.via);
         }
         self.put_finished(now, merged, is_copy.then_some(trust.stream));
+    }
+
+    /// Returns the part of `finished` that the peer is trusted to report, or `None` to ignore the record.
+    fn believe_finished(&self, trust: &Trust<'_>, finished: &Finished) -> Option<Finished> {
+        if finished.origin != self.me && !trust.keeps_episodes {
+            return None;
+        }
+        let mut finished = finished.clone();
+        if finished.origin == self.me && finished.run == self.run {
+            finished.numbers.remove(self.next_number..u32::MAX);
+        }
+        if finished.origin == trust.stream.node {
+            finished.via.clear();
+            return Some(finished);
+        }
+        (trust.is_sender() && trust.add_relay(&mut finished.via)).then_some(finished)
+    }
+
+    /// Returns whether the log has room to replace `old` with `new`.
+    fn admits_finished(&self, trust: &Trust<'_>, old: Option<&Finished>, new: &Finished) -> bool {
+        if new.size() > RECORD_BYTES_MAX {
+            return false;
+        }
+        if old.is_none() && self.runs_of(new.origin).count() >= 2 * RUNS_MAX {
+            return false;
+        }
+        // Accept a small record even if the log is full. Storing it frees memory, because `put_finished` removes the
+        // episodes that it lists.
+        let growth = new.size().saturating_sub(old.map_or(0, Finished::size));
+        if growth == 0 || new.size() < ENTRY_BASE_BYTES {
+            return true;
+        }
+        self.budget.has_spare_room(growth) || (trust.is_sender() && self.budget.has_room(growth))
     }
 
     fn merge_entry(
