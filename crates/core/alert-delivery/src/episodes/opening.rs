@@ -125,6 +125,10 @@ impl Opener {
     ) -> BTreeSet<String> {
         let mut released = BTreeSet::new();
         for Transition { alert, cause } in changes {
+            debug_assert!(
+                !alert.state.is_firing(),
+                "only a resolved alert ends its episode: {alert:?}"
+            );
             let Some(open) = self
                 .open
                 .remove(&alert.id)
@@ -306,6 +310,18 @@ impl Opener {
                     outputs.push(Output::Note(Arc::clone(&episode.alert), Note::Unobserved));
                 }
             });
+        }
+        if cfg!(debug_assertions) {
+            self.assert_episodes_match_alerts(view, log);
+        }
+    }
+
+    /// Checks that this node claims to observe at most one episode of each alert, and only for alerts that fire.
+    fn assert_episodes_match_alerts(&self, view: &View<'_>, log: &Log) {
+        let own = log.episodes_from(view.me());
+        for episode in own.filter(|episode| episode.is_open() && episode.is_observed) {
+            let followed = self.open.get(&episode.alert.id).map(|open| open.id);
+            assert_eq!(followed, Some(episode.id), "no rule observes {episode:?}");
         }
     }
 

@@ -494,6 +494,7 @@ impl Notifier {
         let Some((message, notification)) = composed else {
             return self.finish_without_message(view, id, shared);
         };
+        debug_assert!(self.is_sender, "only a sender sends");
         attempt.waiting = None;
         attempt.message = message;
         for (alert, notices) in &attempt.batch.alerts {

@@ -115,7 +115,34 @@ impl<'a> Planner<'a, '_> {
                 is_own && notice.is_announced && !notice.is_firing()
             });
         }
+        if cfg!(debug_assertions) {
+            self.assert_may_be_sent(&records, &plan);
+        }
         plan
+    }
+
+    fn assert_may_be_sent(&self, records: &Records<'a>, plan: &Plan) {
+        for notice in &plan.notices {
+            let episode = &notice.episode;
+            assert!(
+                !self.is_withheld(episode, records.announced),
+                "only a minority first announces a provisional episode: {plan:?}"
+            );
+            assert!(
+                !notice.is_firing() || plan.notices.len() == 1,
+                "ends are sent before the open episode: {plan:?}"
+            );
+            assert!(
+                !notice.is_firing() || !self.is_postponed(episode),
+                "a muted alert is not announced: {plan:?}"
+            );
+            assert!(
+                plan.settled
+                    .iter()
+                    .all(|(id, _)| !notice.settles.contains(id)),
+                "an episode is either sent or settled without a message: {plan:?}"
+            );
+        }
     }
 
     pub(crate) fn groups(&self) -> &Groups {

@@ -416,6 +416,7 @@ impl SeriesGroups {
         completeness: Completeness,
         is_settled: impl Fn(&SeriesGroup, &Progress) -> bool,
     ) {
+        debug_assert!(self.is_querying, "a rule has one query at a time");
         self.is_querying = false;
         let queried = self.all.iter_mut().filter(|(_, one)| one.is_in_query);
         for (group, progress) in queried {

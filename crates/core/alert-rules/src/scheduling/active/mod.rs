@@ -687,6 +687,22 @@ impl ActiveRule {
                     .map(RuleOutput::Publish),
             );
         }
+        if cfg!(debug_assertions) {
+            self.assert_has_groups_of_alerts(round.snapshot.name);
+        }
+    }
+
+    /// Checks that no movable alert has outlived its series group, which another node would then evaluate too.
+    /// The windows of this node, `own_name`, are restored from its store before they have a group.
+    fn assert_has_groups_of_alerts(&self, own_name: &str) {
+        for (labels, _) in self.tracker.labels().filter(|(_, can_move)| *can_move) {
+            let group = self.rule.series_group_of(labels);
+            assert!(
+                group.instance == own_name || self.groups.get(&group).is_some(),
+                "rule {} has an alert without its series group: {labels:?}",
+                self.rule.name()
+            );
+        }
     }
 
     /// Tells `self.groups` which series the buffer keeps, so that series groups whose windows do not fit in memory are

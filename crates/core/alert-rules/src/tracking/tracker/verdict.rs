@@ -386,6 +386,12 @@ impl Tracked {
         if verdict.reading == Reading::Matched && self.lifecycle.state().is_none() {
             self.backdate(eval, labels);
         }
+        debug_assert!(
+            self.held_since.is_none()
+                || verdict.reading != Reading::Cleared
+                || verdict.cause.is_some(),
+            "a held alert does not recover: {labels:?}"
+        );
         self.last = Some(verdict);
         self.lifecycle
             .update(now, verdict.reading, eval.rule.rule());
@@ -452,6 +458,13 @@ impl Tracked {
         if has_state && !has_new_rule && (!self.has_new_value || eval.is_past) {
             return;
         }
+        let id = self.alert.as_ref().map(|alert| &alert.id);
+        debug_assert!(
+            !self.can_move
+                || self.is_outdated
+                || id.is_none_or(|id| *id == describe::id(eval.rule, labels)),
+            "an alert that can move has the same ID on every node: {labels:?}"
+        );
         self.is_saved &= has_state && !has_new_rule;
         self.is_outdated &= !has_new_rule;
         self.has_new_value = false;
