@@ -36,4 +36,6 @@ pub mod replication;
 pub mod routing;
 pub mod sending;
 pub mod settings;
+#[cfg(test)]
+mod testing;
 pub mod view;

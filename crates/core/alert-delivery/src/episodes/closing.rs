@@ -431,3 +431,6 @@ pub(crate) fn end_of(
         owed: receivers.map(|(name, _)| name.clone()).collect(),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -697,3 +697,6 @@ fn unreachable_alert(view: &View<'_>, node: &str, duration: Duration) -> Alert {
         ..Alert::default()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -214,3 +214,6 @@ impl Roles {
         senders.map(|(receiver, _)| receiver.clone()).collect()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -708,3 +708,6 @@ fn pending_within_limit<'a>(alerts: impl Iterator<Item = &'a Arc<Alert>>) -> Vec
     });
     within_limit.cloned().collect()
 }
+
+#[cfg(test)]
+mod tests;

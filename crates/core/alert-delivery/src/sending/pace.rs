@@ -231,3 +231,6 @@ fn members_up(view: &View<'_>) -> usize {
     let nodes = view.snapshot.table.nodes.iter();
     nodes.filter(|node| node.state.is_live()).count()
 }
+
+#[cfg(test)]
+mod tests;

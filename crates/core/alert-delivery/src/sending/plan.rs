@@ -554,3 +554,6 @@ fn with_start_of(episode: &Episode, announced: Option<&Episode>) -> Episode {
     }
     episode
 }
+
+#[cfg(test)]
+mod tests;
