@@ -1090,8 +1090,11 @@ async fn labels_of_targets_are_listed_from_the_index_also_after_a_restart() -> T
     fixture.publish(0, "db:1", "app_a{job=\"db\",mode=\"y\"}", sample);
     fixture.publish(0, "n1", "app_b{job=\"bmc\"}", sample);
     fixture.publish(1, "n1", "app_c{job=\"db\",disk=\"z\"}", sample);
+    fixture.publish(0, "n0", "app_d{fan=\"1\"}", sample);
 
-    let cases: [(&str, &str, &[&str]); 6] = [
+    let cases: [(&str, &str, &[&str]); 8] = [
+        ("instance", "", &["db:1", "n0", "n1"]),
+        ("fan", "{__name__=~\".+\"}", &["1"]),
         ("__name__", "{job=\"db\"}", &["app_a", "app_c"]),
         ("__name__", "{__name__=~\"app_[ab]\"}", &["app_a", "app_b"]),
         ("instance", "{job=\"db\"}", &["db:1", "n1"]),
@@ -1117,7 +1120,7 @@ async fn labels_of_targets_are_listed_from_the_index_also_after_a_restart() -> T
                     LabelListing::Values
                 },
                 label: label.into(),
-                selector: vec![selector.into()],
+                selector: Vec::from_iter((!selector.is_empty()).then(|| selector.into())),
                 ..ListLabels::default()
             };
             eventually("a list from both indexes", async || {

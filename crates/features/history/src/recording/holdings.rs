@@ -48,7 +48,7 @@ const CATALOGUE_BYTES_MAX: usize = 1 << 20;
 /// The batches that are remembered, and the instances and jobs in each. A target has one batch.
 const KNOWN_BATCHES_MAX: usize = 8192;
 const BATCH_TARGETS_MAX: usize = 4;
-/// How often the labels of a batch that keeps coming are noted again.
+/// How often the labels of a batch that keeps coming are noted again, and at most those of the host's series.
 const LABELS_INTERVAL: Duration = Duration::from_mins(5);
 /// The memory of a name besides its text.
 const NAME_BYTES: usize = 64;
@@ -152,6 +152,8 @@ struct Shared {
 struct Index {
     jobs: BTreeMap<String, Job>,
     labels: LabelIndex,
+    /// The time up to which `labels` has the host's series. See [`Held::index_host_series`].
+    host_indexed_until: Timestamp,
     /// What the copies have that queries must read here, because their authors cannot serve it.
     copies: BTreeMap<NodeId, Index>,
     /// In the index of a copy, the page that had arrived last when it was listed.
@@ -299,8 +301,42 @@ impl Held {
         Vec::from_iter(BTreeSet::from_iter(recent.map(|(name, _)| name.clone())))
     }
 
-    /// Passes the labels of the log of `author` to `read`. Returns `None` unless all its pages have been indexed. The
-    /// labels of the own log leave out the series about this node.
+    /// Indexes the labels of the stored series about this node, unless that was done lately. Returns the time from which
+    /// [`Held::with_labels`] can lack such series.
+    ///
+    /// The host's series are not indexed from the bus, which also has those that are only being watched.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be read.
+    pub(crate) async fn index_host_series(&self, worker: &Worker) -> Result<Timestamp, Error> {
+        let time = now();
+        let (is_complete, until) = {
+            let index = self.0.index.lock();
+            (index.is_complete, index.host_indexed_until)
+        };
+        // A later time means that the clock was set back, so any page can be new.
+        let since = if until <= time { until } else { Timestamp(0) };
+        if !is_complete || time.since(since) < LABELS_INTERVAL {
+            return Ok(since);
+        }
+
+        let filter = SeriesFilter {
+            selectors: vec![Selector::all()],
+            targets: Some(vec![self.0.cx.host.name()]),
+            replicas: false,
+        };
+        let mut listing = Listing::new(filter).since(since, Duration::ZERO);
+        while !listing.is_done() {
+            let page;
+            (page, listing) = worker.resume(listing, Store::list_series).await?;
+            self.0.index.lock().add_stored_labels(&page);
+        }
+        self.0.index.lock().host_indexed_until = time;
+        Ok(time)
+    }
+
+    /// Passes the labels of the log of `author` to `read`. Returns `None` unless all its pages have been indexed.
     pub(crate) fn with_labels<T>(
         &self,
         author: NodeId,
@@ -443,8 +479,11 @@ impl Held {
             let others = (0..batch.len()).filter(|&at| batch[at].series.key.target != name);
             let positions = Vec::from_iter(others);
             let indexed_until = seen.last + LABELS_INTERVAL;
-            let keys = positions.iter().map(|&at| &batch[at].series.key);
-            index.labels.add(keys.map(|key| (key, indexed_until)));
+            let all = batch.iter().map(|point| &point.series);
+            let indexed = all.filter(|series| series.key.target != name || !is_of_host(series));
+            index
+                .labels
+                .add(indexed.map(|series| (&series.key, indexed_until)));
             KnownBatch {
                 last: seen.last,
                 indexed_until,
@@ -582,15 +621,19 @@ impl Held {
         Ok(())
     }
 
-    /// Lists the other instances in this node's log.
+    /// Lists the other instances in this node's log, and the labels of all its series.
     async fn read_log(&self, worker: &Worker) -> Result<Index, Error> {
         let mut listing = everything();
-        let mut index = Index::default();
+        let mut index = Index {
+            host_indexed_until: now(),
+            ..Index::default()
+        };
         let name = self.0.cx.host.name();
         while worker.is_enabled() && !listing.is_done() {
             let mut page;
             (page, listing) = worker.resume(listing, Store::list_series).await?;
-            page.retain(|(series, _)| series.key.target != name);
+            let own = page.extract_if(.., |(series, _)| series.key.target == name);
+            index.add_stored_labels(&Vec::from_iter(own));
             index.add_stored(&page);
         }
         Ok(index)
@@ -671,14 +714,20 @@ impl Index {
 
     /// Notes stored series, each with a time after which it has no sample.
     fn add_stored(&mut self, all: &[(Series, Timestamp)]) {
+        self.add_stored_labels(all);
+        let time = now();
+        for (series, last) in all {
+            self.add(&series.key, Seen::former(time.min(*last)));
+        }
+    }
+
+    /// Like [`Index::add_stored`], but only for lists of labels.
+    fn add_stored_labels(&mut self, all: &[(Series, Timestamp)]) {
         let time = now();
         let keys = all
             .iter()
             .map(|(series, last)| (&series.key, time.min(*last)));
-        self.labels.add(keys.clone());
-        for (key, last) in keys {
-            self.add(key, Seen::former(last));
-        }
+        self.labels.add(keys);
     }
 
     /// Finds the logs that have pages which are not listed.
@@ -824,6 +873,11 @@ impl Index {
         self.version = version;
         version.map(|_| holdings.encode())
     }
+}
+
+/// Returns whether the daemon itself measures the series.
+fn is_of_host(series: &Series) -> bool {
+    matches!(series.producer, Some(Principal::Host | Principal::Daemon))
 }
 
 /// Returns whether a rule has written the series.

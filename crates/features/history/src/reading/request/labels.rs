@@ -217,7 +217,7 @@ impl ListNode {
     }
 
     /// Lists the label names, label values or metric names of one log from its `index`. Returns `None` if that
-    /// cannot say, as for a selector that has a matcher for another label than `job` and the listed one.
+    /// cannot say, because a selector chooses series by another label than `job` and the listed one.
     fn find_in(&self, index: &LabelIndex, node_labels: &NodeLabels) -> Option<Vec<String>> {
         let listed = match self.list {
             LabelListing::Series => return None,
@@ -227,12 +227,18 @@ impl ListNode {
         };
         let mut found = Vec::new();
         for selector in &self.selectors {
-            let is_indexed =
-                |matcher: &Matcher| matcher.label() == JOB || Some(matcher.label()) == listed;
+            let has_job = |job: &str| selector.matches_label(JOB, job);
+            let is_indexed = |matcher: &Matcher| match matcher.label() {
+                label if label == JOB || Some(label) == listed => true,
+                // `*` and `{__name__=~".+"}` choose nothing, because every metric matches.
+                NAME_LABEL => index
+                    .values(NAME_LABEL, has_job, self.from)
+                    .is_some_and(|metrics| metrics.iter().all(|name| matcher.matches(name))),
+                _ => false,
+            };
             if !selector.matchers().iter().all(is_indexed) {
                 return None;
             }
-            let has_job = |job: &str| selector.matches_label(JOB, job);
 
             // The labels of a member, such as `zone`, are not stored, but follow from the instance.
             let instances = match listed.is_none_or(|name| node_labels.has(name)) {
@@ -327,12 +333,17 @@ pub(super) async fn serve_node(
         return Ok(lister.entries.all.into_iter().collect());
     }
 
-    // This also gives the index time to learn of the samples that have just been published.
+    // The index lacks the newest series of the host. Reading those also gives it time to learn of the samples that
+    // have just been published.
+    let from = lister.request.from;
+    let unindexed = from.max(evaluator.held.index_host_series(worker).await?);
     let own_host = SeriesFilter {
         targets: Some(vec![cx.host.name()]),
         ..lister.filter.clone()
     };
-    lister = lister.search(worker, cx.host.id(), own_host).await?;
+    lister = lister
+        .search(worker, cx.host.id(), own_host, unindexed)
+        .await?;
 
     for author in logs_to_list(&evaluator, &lister.request) {
         let request = &lister.request;
@@ -343,7 +354,7 @@ pub(super) async fn serve_node(
             None => {
                 cx.count("query.unindexed_lists", 1);
                 let filter = lister.filter.clone();
-                lister.search(worker, author, filter).await?
+                lister.search(worker, author, filter, from).await?
             }
             Some(metrics) if request.list == LabelListing::Metadata => {
                 lister.describe(worker, author, metrics).await?
@@ -405,15 +416,16 @@ impl Lister {
         }
     }
 
-    /// Adds the series of the log of `author` that match `filter`, by reading the keys of its pages.
+    /// Adds the series of the log of `author` that match `filter`, by reading the keys of its pages from the time `from` on.
     async fn search(
         mut self,
         worker: &Worker,
         author: NodeId,
         filter: SeriesFilter,
+        from: Timestamp,
     ) -> Result<Lister, Error> {
         let listing = Listing::new(filter).of_log(author);
-        self.listing = listing.since(self.request.from, Duration::ZERO);
+        self.listing = listing.since(from, Duration::ZERO);
         while !self.listing.is_done() {
             let _turn = worker.turn(self.peer).await;
             ((), self) = worker.resume(self, Lister::advance).await?;
@@ -437,7 +449,8 @@ impl Lister {
         for selector in &mut filter.selectors {
             *selector = selector.with_one_of(NAME_LABEL, metrics.iter().map(String::as_str));
         }
-        self.search(worker, author, filter).await
+        let from = self.request.from;
+        self.search(worker, author, filter, from).await
     }
 
     fn with_texts(mut self, texts: Vec<String>) -> Result<Lister, Error> {
