@@ -51,7 +51,7 @@ pub(crate) fn handle_thread_end() {
     let free_block = || {
         drop(std::hint::black_box(Vec::<u8>::with_capacity(
             QUIET_BYTES as usize,
-        )))
+        )));
     };
     update_burst(|_| 0, free_block);
 }

@@ -41,9 +41,9 @@ fn failures_double_the_wait_up_to_a_limit() {
     let mut now = Instant::ZERO;
     for seconds in [1, 2, 4, 8, 15, 15] {
         pace.handle_outcome(now, SendOutcome::Failed, None);
-        now = now + Duration::from_millis(1_000 * seconds - 1);
+        now += Duration::from_millis(1_000 * seconds - 1);
         assert_eq!(pace.openings(now, 0), (0, 0));
-        now = now + Duration::from_millis(1);
+        now += Duration::from_millis(1);
         assert_eq!(pace.openings(now, 0), (2, 1));
     }
     pace.handle_outcome(now, SendOutcome::Accepted, None);

@@ -33,7 +33,8 @@ fn announced<const N: usize>(episodes: [Episode; N]) -> Case {
 }
 
 /// Describes the plan. Times are seconds into the test, and a settled episode is named by its origin.
-fn plan(case: Case) -> String {
+#[track_caller]
+fn check(case: Case, expected: &str) {
     let mut site = Site::of(1);
     site.seconds = 1_000;
     site.set_minority(case.is_minority);
@@ -46,11 +47,12 @@ fn plan(case: Case) -> String {
         };
         site.policy.silences.insert("all".into(), silence);
     }
-    let mut log = site.log(&case.episodes);
+    let episodes = case.episodes;
+    let mut log = site.log(&episodes);
     if case.is_announced {
         log.update_entry(site.now(), RECEIVER, ALERT, |entry| {
             entry.advance(StartId(1), at(site.seconds), true);
-            entry.set_firing(&case.episodes[0]);
+            entry.set_firing(&episodes[0]);
             if case.is_in_doubt {
                 entry.doubt(None);
             }
@@ -70,7 +72,7 @@ fn plan(case: Case) -> String {
         is_stand_in: false,
         groups: OnceCell::new(),
     };
-    describe(&planner.plan(ALERT))
+    assert_eq!(describe(&planner.plan(ALERT)), expected);
 }
 
 fn describe(plan: &Plan) -> String {
@@ -92,11 +94,6 @@ fn describe(plan: &Plan) -> String {
         .successor
         .map(|id| format!("follow n{}", id.origin.0[0]));
     Vec::from_iter(notices.chain(settled).chain(successor)).join(", ")
-}
-
-#[track_caller]
-fn check(case: Case, expected: &str) {
-    assert_eq!(plan(case), expected);
 }
 
 #[test]
