@@ -292,9 +292,9 @@ impl Outbox {
                     hopeless.extend(due.handle_refusal(now, accepted).then_some(*alert));
                 }
                 // If the receiver has accepted other messages since this alert last failed, an alert in this message
-                // may be causing the failures. Halve the batch size to isolate that alert.
+                // may be causing the failures. Halve the batch size until that alert is alone.
                 SendOutcome::Failed | SendOutcome::Unconfirmed => {
-                    if have_others_passed {
+                    if have_others_passed || due.batch_max < ALERTS_PER_MESSAGE_MAX {
                         due.batch_max = half;
                     }
                     due.accepted_at_failure = Some(accepted);
