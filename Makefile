@@ -99,8 +99,13 @@ lint: ## Check formatting, clippy lints and repository rules
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 	cargo xtask all
 
+.PHONY: check-scripts
+check-scripts: ## Lint and type-check the Python, shell and JavaScript files
+	@dev/xtask/deps.sh scripts
+	dev/xtask/check-scripts.py
+
 .PHONY: check
-check: lint ## Run the lints, the licence check, the web UI's unit tests and the doctests
+check: check-scripts lint ## Run the lints, the licence check, the web UI's unit tests and the doctests
 	dev/xtask/cargo-deny.sh --workspace --locked check licenses
 	if [ -d web/node_modules ]; then cd web && npm test --silent; fi
 	cargo test --doc --workspace --locked --quiet
@@ -115,6 +120,11 @@ test-build:
 .PHONY: test
 test: test-build ## Run the tests that need no root and no other programs; ONLY="alerts:: gossip"
 	@$(XTASK) test basic $(ONLY)
+	@if [ -z "$(ONLY)" ] && [ -d web/node_modules ]; then $(MAKE) --no-print-directory test-web-types; fi
+
+.PHONY: test-web-types
+test-web-types: web/node_modules/.package-lock.json ## Test that the web UI's API types are those of a built binary; PEERMON=target/debug/peermon
+	@node web/api-types.mjs --check "$(or $(PEERMON),$(TARGET)/debug/peermon)"
 
 .PHONY: test-system
 test-system: deps web-if-possible test-build ## Install real counterparts, and test with them, namespaces and a browser (root); ONLY=...

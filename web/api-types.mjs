@@ -1,21 +1,27 @@
 // Generates src/api/schema.ts from a daemon's OpenAPI document. Usage: `node api-types.mjs PEERMON`.
+// With `--check`, it writes nothing, and fails if the file differs.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { get } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
+import { parseArgs } from "node:util";
 import { compile } from "json-schema-to-typescript";
 
 const PREFIX = "/api/v1/";
 const STARTUP_TIMEOUT_MS = 30_000;
 
-const [peermon] = process.argv.slice(2);
+const { values, positionals } = parseArgs({
+  options: { check: { type: "boolean" } },
+  allowPositionals: true,
+});
+const [peermon] = positionals;
 if (!peermon) {
-  console.error("usage: node api-types.mjs PEERMON");
+  console.error("usage: node api-types.mjs [--check] PEERMON");
   process.exit(2);
 }
 
@@ -41,7 +47,15 @@ const source = await compile({ ...api, components }, "Responses", {
   bannerComment: "// Generated from the OpenAPI document by `make web-types`. Do not edit.",
   style: { printWidth: 100, bracketSpacing: true, trailingComma: "all" },
 });
-writeFileSync(new URL("src/api/schema.ts", import.meta.url), source);
+const schemaFile = new URL("src/api/schema.ts", import.meta.url);
+if (!values.check) {
+  writeFileSync(schemaFile, source);
+} else if (readFileSync(schemaFile, "utf8") !== source) {
+  console.error(
+    "failed: web/src/api/schema.ts differs from the daemon's API; run `make web-types`",
+  );
+  process.exitCode = 1;
+}
 
 /** Returns the schema of an object that maps each path to its successful response. */
 function responses(methods, schemaOf) {

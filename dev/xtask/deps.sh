@@ -7,9 +7,11 @@
 #   long         `test` plus an emulator and its kernel, for `make test-release`
 #   bench        `test` plus the other programs that benchmarks compare with
 #   fuzz         `build` plus a C++ compiler for libFuzzer
+#   scripts      `build` plus Python, which installs the tools of `make check-scripts`
+#   shellcheck   `build` plus ShellCheck, where micromamba cannot install it
 set -euo pipefail
 
-level=${1:?usage: dev/xtask/deps.sh build|dist|test|long|bench|fuzz}
+level=${1:?usage: dev/xtask/deps.sh build|dist|test|long|bench|fuzz|scripts|shellcheck}
 export PATH="$PATH:/usr/sbin:/sbin:$HOME/.cargo/bin"
 
 missing=()
@@ -34,6 +36,12 @@ command -v cargo >/dev/null 2>&1 || {
 need cc "gcc libc6-dev" # ring contains C code
 if [ "$level" = fuzz ]; then
     need c++ g++
+fi
+if [ "$level" = scripts ]; then
+    python3 -c "import ensurepip" >/dev/null 2>&1 || missing+=(python3-venv)
+fi
+if [ "$level" = shellcheck ]; then
+    need shellcheck shellcheck
 fi
 if [ "$level" = dist ]; then
     need dpkg-deb dpkg
@@ -116,6 +124,7 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = bench ]; then
     need iostat sysstat
     need curl curl
     need mypy mypy
+    command -v micromamba >/dev/null || need shellcheck shellcheck # for `make check`
     need flit flit # builds the Python client
     /usr/bin/python3 -c "import pip, psutil" >/dev/null 2>&1 || missing+=(python3-pip python3-psutil)
     need chromium chromium
