@@ -53,10 +53,10 @@ def unlisted_pages():
 def unknown_tests():
     sources = "\n".join(path.read_text() for path in repository_files("*.rs"))
     tests = set(re.findall(r"#\[(?:tokio::)?test\b.*\n(?:\s*#.*\n)*.*fn (\w+)", sources))
-    for cell in re.findall(r"\|([^|\n]*)\|$", (DOCS / "explanation/origins.md").read_text(), re.M):
+    for cell in re.findall(r"\|([^|\n]*)\|$", (ROOT / "dev/docs/paper-features.md").read_text(), re.M):
         for name in re.findall(r"`(\w+)`", cell):
             if name not in tests:
-                yield f"docs/explanation/origins.md: there is no test named {name}"
+                yield f"dev/docs/paper-features.md: there is no test named {name}"
 
 
 def repository_files(pattern):

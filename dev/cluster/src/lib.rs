@@ -3,7 +3,7 @@
 //! Each node is a [`peermon_agent::Daemon`] on a simulated [`peermon_platform::Machine`]. All of them
 //! share one thread and one tokio runtime, whose clock jumps to the next timer when no task can run.
 //! [`simulate`] gives a script a [`Cluster`], and [`run`] carries out a scenario with one.
-//! See `docs/internals/cluster-simulation.md`.
+//! See `dev/docs/cluster-simulation.md`.
 
 mod clock;
 mod cluster;

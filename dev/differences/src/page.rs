@@ -12,7 +12,7 @@ With one failure at a time, a peermon cluster is meant to behave like one Promet
 lists where it differs on purpose. Unless a node has failed, any other difference is a bug, and `dev/differences/known.toml` lists
 the known ones. `make reference` generates this page from that file.
 
-The [reference tests](internals/reference-tests.md) compare peermon with Prometheus 2.42 and
+The [reference tests](../dev/docs/reference-tests.md) compare peermon with Prometheus 2.42 and
 Alertmanager 0.25. Where Prometheus 3 differs from 2.42, peermon follows Prometheus 3.
 ";
 

@@ -1,7 +1,7 @@
 //! Compares peermon with a real Prometheus and Alertmanager.
 //!
 //! [`run`] carries out a scenario of [`peermon_scenario`] in real time on both, and [`suite`] judges
-//! the two records. See `docs/internals/reference-tests.md`.
+//! the two records. See `dev/docs/reference-tests.md`.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

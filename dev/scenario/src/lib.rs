@@ -2,7 +2,7 @@
 //!
 //! A [`Scenario`] is read or generated. A runner, which is the simulator or a set of real programs,
 //! carries out its [`steps`] and returns a [`record`]. The [`judge`] compares that with what the
-//! [`oracle`] computes from the scenario alone. See `docs/internals/cluster-simulation.md`.
+//! [`oracle`] computes from the scenario alone. See `dev/docs/cluster-simulation.md`.
 //!
 //! Times are in seconds since the start of the scenario, and nodes are numbered from 1.
 

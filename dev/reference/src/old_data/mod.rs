@@ -1,5 +1,5 @@
 //! Gives a peermon store and Prometheus the same old samples, and compares queries over them while
-//! the store's tiers expire. See `docs/internals/reference-tests.md`.
+//! the store's tiers expire. See `dev/docs/reference-tests.md`.
 
 mod backfill;
 mod circumstances;

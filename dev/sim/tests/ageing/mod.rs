@@ -1,5 +1,5 @@
 //! Runs a site with a constant population for up to two simulated years, and compares sizes and
-//! costs with those of the first week. See `docs/internals/simulation.md`.
+//! costs with those of the first week. See `dev/docs/simulation.md`.
 
 mod alerts;
 mod fleet;

@@ -1,6 +1,6 @@
 //! What the soak test adds to its scenario: a workload over all features, and checks of resources.
 //!
-//! See `docs/internals/soak.md`.
+//! See `dev/docs/soak.md`.
 
 mod load;
 mod resources;
