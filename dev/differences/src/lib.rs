@@ -51,6 +51,8 @@ pub struct List {
 pub struct Entry {
     /// A short, unique name.
     pub id: String,
+    /// Its heading in `docs/differences.md`. Every entry on that page needs one.
+    pub title: Option<String>,
     /// Whether it is meant to stay.
     pub kind: Kind,
     /// What a user sees.

@@ -1,6 +1,6 @@
 //! Generates `docs/differences.md` from the deliberate entries, and checks that it is up to date.
 
-use crate::{Kind, List};
+use crate::{Entry, Kind, List};
 use std::fmt::Write;
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/differences.md");
@@ -18,17 +18,21 @@ Alertmanager 0.25. Where Prometheus 3 differs from 2.42, peermon follows Prometh
 
 fn render(list: &List) -> String {
     let mut page = String::from(INTRODUCTION);
-    for entry in list.entries.iter().filter(|e| e.kind == Kind::Deliberate) {
+    for entry in list.entries.iter().filter(|entry| concerns_users(entry)) {
+        let Some(title) = &entry.title else {
+            panic!("{} needs a title", entry.id);
+        };
         let summary = entry.summary.trim();
         let reason = entry.reason.trim();
-        write!(
-            page,
-            "\n## `{}`\n\n{summary}\n\n**Why.** {reason}\n",
-            entry.id
-        )
-        .unwrap();
+        write!(page, "\n## {title}\n\n{summary}\n\n**Why.** {reason}\n").unwrap();
     }
     page
+}
+
+/// The ageing tests find state that grows, which changes no answer or message.
+fn concerns_users(entry: &Entry) -> bool {
+    let is_growth = !entry.seen.is_empty() && entry.seen.iter().all(|seen| seen.suite == "ageing");
+    entry.kind == Kind::Deliberate && !is_growth
 }
 
 #[test]
