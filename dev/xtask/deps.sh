@@ -19,6 +19,11 @@ need() { # COMMAND PACKAGE
     command -v "$1" >/dev/null 2>&1 || missing+=("$2")
 }
 
+# The tests of jobs also use a current OpenSSH.
+unpack_current_openssh() {
+    "$(dirname "$0")/current-openssh.sh" || echo "could not download a current OpenSSH; its tests will be skipped" >&2
+}
+
 # Downloads Debian's kernel for the tests that need cgroup v2. Installing it would change the host's.
 unpack_guest_kernel() {
     local kernel="${CARGO_TARGET_DIR:-target}/tmp/guest-kernel" package
@@ -152,6 +157,7 @@ if [ "$level" = bench ]; then
 fi
 if [ ${#missing[@]} = 0 ]; then
     [ "$level" != long ] || unpack_guest_kernel
+    [ "$level" != test ] || unpack_current_openssh
     exit 0
 fi
 
@@ -180,6 +186,7 @@ else
     rm -f "$log"
 fi
 [ "$level" != long ] || unpack_guest_kernel
+[ "$level" != test ] || unpack_current_openssh
 [ -n "$problem" ] || exit 0
 echo "$problem" >&2
 if [ "$required" -gt 0 ]; then exit 1; fi

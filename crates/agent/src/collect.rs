@@ -3,6 +3,7 @@
 use crate::config::{Config, ValueSource, VitalConfig};
 use crate::round_times::RoundTimes;
 use crate::{clock, ebpf, realtime};
+use peermon_collector::LocalJobs;
 use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};
 use peermon_collector::{CustomMetric, Demand, Runner, Source};
@@ -189,6 +190,7 @@ fn builtin_trace_names() -> String {
 pub(crate) fn build_source(
     config: &Config,
     faults: &Faults,
+    jobs: &LocalJobs,
 ) -> Result<Box<dyn Source>, SourceError> {
     match &config.collect.sample_source {
         ValueSource::Host => {
@@ -200,6 +202,7 @@ pub(crate) fn build_source(
 
             let options = peermon_collector::Config {
                 faults: faults.clone(),
+                jobs: jobs.clone(),
                 ..collector_config(config)?
             };
             let host = Box::new(Runner::new(&config.root(), options)?);
@@ -272,7 +275,7 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         published,
         system_window,
         hardware_counters: config.collect.hardware_counters,
-        node: config.node_name().to_string(),
+        jobs: LocalJobs::default(),
         faults: Faults::default(),
         processes,
         before_run: Some(|name| panic::checkpoint("collector", name)),

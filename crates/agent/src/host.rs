@@ -1,10 +1,12 @@
 //! The daemon as features see it.
 
 use crate::clock;
+use crate::message::Message;
 use crate::peers::Membership;
 use crate::shared::Shared;
-use peermon_api::gpus::GpuAllocation;
+use peermon_api::gpus::{GpuAllocation, GpuStatus};
 use peermon_api::hardware::FaultView;
+use peermon_api::workloads::LocalJob;
 use peermon_api::{Error, Reply, Route};
 use peermon_model::Principal;
 use peermon_model::{Extension, Instant, NodeId, Notice, ProcessPrivacy, Samples, Snapshot};
@@ -67,6 +69,18 @@ impl Host for DaemonHost {
         self.shared
             .gpus()
             .handle_allocations(author, allocations, expiry);
+    }
+
+    fn update_jobs(&self, jobs: &mut dyn FnMut(&[GpuStatus]) -> Vec<LocalJob>) {
+        let now = clock::now();
+        let mut pool = self.shared.gpus();
+        let jobs = jobs(&pool.list(now));
+        pool.handle_jobs(now, &jobs);
+        self.shared.jobs.set(jobs);
+        if !pool.is_empty() {
+            // If the mailbox is full, the next tick updates the record.
+            self.shared.sender.try_send(Message::ExtensionsChanged);
+        }
     }
 
     fn hardware_faults(&self) -> Vec<FaultView> {

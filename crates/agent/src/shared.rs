@@ -13,6 +13,7 @@ use crate::message::Message;
 use crate::workload_rounds::WorkloadRounds;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
+use peermon_collector::LocalJobs;
 use peermon_faults::Faults;
 use peermon_model::{Extension, Instant, NodeId, Registry, Samples, Snapshot};
 use peermon_node::gpus::GpuPool;
@@ -53,6 +54,8 @@ pub(crate) struct Shared {
     pub(crate) samples_wanted_until: AtomicU64,
     pub(crate) workload_rounds: WorkloadRounds,
     pub(crate) faults: Faults,
+    /// The jobs that the collectors measure.
+    pub(crate) jobs: LocalJobs,
     /// Notified when `faults` has events or unsaved changes.
     pub(crate) fault_news: Notify,
     pub(crate) status: ArcSwap<DaemonStatus>,
@@ -134,6 +137,7 @@ impl Shared {
             samples: ArcSwapOption::empty(),
             workload_rounds: WorkloadRounds::default(),
             faults: Faults::default(),
+            jobs: LocalJobs::default(),
             fault_news: Notify::new(),
             samples_wanted_until: AtomicU64::new((now + SAMPLES_IDLE_AFTER_START).as_micros()),
             status: ArcSwap::from_pointee(DaemonStatus::initial(id)),

@@ -74,7 +74,7 @@ pub(crate) fn fitting_without_jobs(
     Ok(nodes.into_iter().map(|(_, id)| id).collect())
 }
 
-fn filter(
+pub(crate) fn filter(
     snapshot: &Snapshot,
     query: &BestQuery,
     refused_by: &[NodeId],

@@ -30,7 +30,6 @@ pub mod best;
 mod bidder;
 pub mod claims;
 pub mod gpus;
-pub mod grants;
 mod health;
 mod ledger;
 mod names;

@@ -7,12 +7,15 @@
 //! A job that does not fit reserves its request on as many nodes as it needs. Later jobs can use
 //! what is left there, and all other nodes.
 
+mod obstacles;
 #[cfg(test)]
 mod tests;
 
+pub use obstacles::{Obstacles, impossible, obstacles};
+
 use crate::best;
-use peermon_api::{BestQuery, BestResponse, Error};
-use peermon_model::{Instant, NodeId, Resources, Snapshot, Timestamp};
+use peermon_api::{BestQuery, BestResponse, Error, ExcludedNode};
+use peermon_model::{Extension, Instant, NodeId, Resources, Snapshot, Timestamp};
 use peermon_placement::{Claimed, Claims, GrantSummary, Machine};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -20,6 +23,9 @@ use std::collections::{BTreeMap, VecDeque};
 /// The different requests for which one user's jobs reserve resources at the same time. Without a
 /// limit, a sweep whose jobs all differ slightly would reserve every node.
 const RESERVATIONS_PER_USER_MAX: usize = 2;
+
+/// Why a node without [`Extension::SUPERVISOR`] gets no job.
+pub const NO_SUPERVISOR: &str = "its peermon is too old to supervise jobs; upgrade it";
 
 /// A job's place in the order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,11 +41,41 @@ pub struct Ticket {
     pub submitted: Timestamp,
     /// What it needs.
     pub query: BestQuery,
-    /// Whether it waits. If not, it comes after all that do, and accepts fewer than `query.n` nodes.
+    /// Whether it waits. If not, it comes after all that do.
     pub waits: bool,
+    /// Whether it needs all `query.n` nodes although it does not wait.
+    pub needs_all: bool,
+    /// Whether its nodes must be able to supervise it.
+    pub is_supervised: bool,
+    /// The nodes on which its owner's jobs have just failed to start.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub avoided: Vec<ExcludedNode>,
 }
 
 impl Ticket {
+    /// Returns the nodes that cannot start the job, whatever they have free.
+    fn unusable(&self, table: &Snapshot) -> Vec<ExcludedNode> {
+        let records = table.nodes.iter().map(|node| (node, &node.record));
+        let unable = records.filter(|(node, record)| {
+            self.is_supervised
+                && node.state.is_live()
+                && !record.listen_only
+                && !record.extensions.contains_key(&Extension::SUPERVISOR)
+        });
+        let unable = unable.map(|(_, record)| ExcludedNode {
+            name: record.name.to_string(),
+            id: record.id.to_string(),
+            reason: NO_SUPERVISOR.into(),
+        });
+        unable.chain(self.avoided.iter().cloned()).collect()
+    }
+
+    /// Returns whether a plan finds the same nodes for both jobs.
+    pub fn is_like(&self, other: &Ticket) -> bool {
+        (&self.query, self.is_supervised, &self.avoided)
+            == (&other.query, other.is_supervised, &other.avoided)
+    }
+
     /// Returns what the job asks of each node.
     pub fn request(&self) -> Resources {
         Resources {
@@ -159,7 +195,7 @@ pub enum Decision {
     Start(BestResponse),
     /// It waits, and has reserved its request on these nodes.
     Wait(Vec<NodeId>),
-    /// It does not wait, and no node is eligible. The response has the reasons.
+    /// It does not wait, and too few nodes are eligible. The response has the reasons.
     NoRoom(BestResponse),
     /// Its query is invalid.
     Invalid(Error),
@@ -198,20 +234,20 @@ impl<'a> Planner<'a> {
     pub fn plan(mut self, tickets: &[Ticket]) -> Vec<(&Ticket, Decision)> {
         let mut decisions = Vec::new();
         // The requests that have found no room, by user. An equal one would find none either.
-        let mut blocked = BTreeMap::<&str, Vec<&BestQuery>>::new();
+        let mut blocked = BTreeMap::<&str, Vec<&Ticket>>::new();
         let mut reservations = BTreeMap::<&str, usize>::new();
 
         let mut line = Line::new(tickets.iter().filter(|ticket| ticket.waits));
         while let Some(ticket) = line.next(&self.shares) {
             let blocked = blocked.entry(&ticket.user).or_default();
-            if blocked.contains(&&ticket.query) {
+            if blocked.iter().any(|other| other.is_like(ticket)) {
                 decisions.push((ticket, Decision::Wait(Vec::new())));
                 continue;
             }
             let decision = match self.rank(ticket, false) {
                 Ok(found) if found.best.len() == ticket.query.n => self.start(ticket, found),
                 Ok(_) => {
-                    blocked.push(&ticket.query);
+                    blocked.push(ticket);
                     let count = reservations.entry(&ticket.user).or_default();
                     let nodes = match *count < RESERVATIONS_PER_USER_MAX {
                         true => self.reserve(ticket),
@@ -227,8 +263,9 @@ impl<'a> Planner<'a> {
 
         let mut line = Line::new(tickets.iter().filter(|ticket| !ticket.waits));
         while let Some(ticket) = line.next(&self.shares) {
+            let needed = if ticket.needs_all { ticket.query.n } else { 1 };
             let decision = match self.rank(ticket, false) {
-                Ok(found) if !found.best.is_empty() => self.start(ticket, found),
+                Ok(found) if found.best.len() >= needed => self.start(ticket, found),
                 _ => self
                     .rank(ticket, true)
                     .map_or_else(Decision::Invalid, Decision::NoRoom),
@@ -239,15 +276,14 @@ impl<'a> Planner<'a> {
     }
 
     fn rank(&self, ticket: &Ticket, explain: bool) -> Result<BestResponse, Error> {
-        let query = BestQuery {
+        rank(
+            self.table,
+            ticket,
+            self.now,
+            &self.taken,
+            &self.avoided,
             explain,
-            ..ticket.query.clone()
-        };
-        let basis = best::Basis::Planned {
-            claims: &self.taken,
-            refused_by: &self.avoided,
-        };
-        best::choose(self.table, &query, self.now, ticket.seed(), basis).map(|chosen| chosen.0)
+        )
     }
 
     fn start(&mut self, ticket: &Ticket, found: BestResponse) -> Decision {
@@ -262,6 +298,8 @@ impl<'a> Planner<'a> {
     fn reserve(&mut self, ticket: &Ticket) -> Vec<NodeId> {
         let found = best::fitting_without_jobs(self.table, &ticket.query, self.now, &self.taken);
         let mut nodes = found.unwrap_or_default();
+        let unusable = ids(&ticket.unusable(self.table));
+        nodes.retain(|node| !unusable.contains(node));
         if nodes.len() < ticket.query.n {
             return Vec::new();
         }
@@ -275,4 +313,36 @@ impl<'a> Planner<'a> {
     fn take(&mut self, node: NodeId, Resources { cpus, mem, gpus }: Resources) {
         self.taken.add(node, Claimed { cpus, mem, gpus });
     }
+}
+
+/// Ranks the nodes for a job, without those that cannot start it and those that have `refused` a grant.
+fn rank(
+    table: &Snapshot,
+    ticket: &Ticket,
+    now: Instant,
+    claims: &Claims,
+    refused: &[NodeId],
+    explain: bool,
+) -> Result<BestResponse, Error> {
+    let query = BestQuery {
+        explain,
+        ..ticket.query.clone()
+    };
+    let unusable = ticket.unusable(table);
+    let basis = best::Basis::Planned {
+        claims,
+        refused_by: &[refused, &ids(&unusable)].concat(),
+    };
+    let (mut found, _) = best::choose(table, &query, now, ticket.seed(), basis)?;
+    for node in &mut found.left_out {
+        if let Some(known) = unusable.iter().find(|known| known.id == node.id) {
+            node.clone_from(known);
+        }
+    }
+    Ok(found)
+}
+
+fn ids(nodes: &[ExcludedNode]) -> Vec<NodeId> {
+    let ids = nodes.iter().filter_map(|node| node.id.parse().ok());
+    ids.collect()
 }

@@ -11,6 +11,8 @@ use std::fs;
 
 /// Each line has the path of an endpoint, the part, a tab, and a sample as JSON or in hexadecimal.
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen/messages.txt");
+/// Fields that the samples have, but that no version fills in for another node.
+const NEVER_SENT: [(&str, &str); 2] = [("gpus/assign", "job"), ("gpus/assign", "devices")];
 
 #[test]
 fn every_peer_message_has_a_sample_that_decodes() -> Result<()> {
@@ -93,7 +95,15 @@ fn add_samples(messages: &BTreeMap<String, PeerMessage>) -> Result<()> {
 fn check(message: &PeerMessage, sample: &str) -> Result<()> {
     let bytes = match message.route.method.is_binary() {
         true => HEXLOWER.decode(sample.as_bytes())?,
-        false => sample.into(),
+        false => without_unsent(message.route.path, sample)?,
     };
     Ok(message.check(&bytes)?)
+}
+
+fn without_unsent(path: &str, sample: &str) -> Result<Vec<u8>> {
+    let mut value: serde_json::Value = serde_json::from_str(sample)?;
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|name, _| !NEVER_SENT.contains(&(path, name)));
+    }
+    Ok(serde_json::to_vec(&value)?)
 }

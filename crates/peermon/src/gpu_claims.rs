@@ -37,20 +37,31 @@ pub(crate) fn shell_prefixes(
     response.best.iter().enumerate().map(prefix).collect()
 }
 
-/// Like [`shell_prefixes`], for the `devices` of one node.
-pub(crate) fn shell_prefix(node: &str, devices: &[AssignedGpu]) -> Result<String, Failure> {
+/// Returns the variables that limit a command to the `devices` of one node.
+///
+/// # Errors
+///
+/// The same as [`shell_prefixes`].
+pub(crate) fn variables(
+    node: &str,
+    devices: &[AssignedGpu],
+) -> Result<Vec<(&'static str, String)>, Failure> {
     let variables = visibility_variables(devices).filter(|all| !all.is_empty());
-    let variables = variables.ok_or_else(|| {
+    variables.ok_or_else(|| {
         let node = sanitise(node);
         Failure::new(format!(
             "{node} named no usable GPUs; see `peermon gpus --nodes {node}`"
         ))
-    })?;
+    })
+}
+
+/// Like [`shell_prefixes`], for the `devices` of one node.
+pub(crate) fn shell_prefix(node: &str, devices: &[AssignedGpu]) -> Result<String, Failure> {
     // csh, which sets `$shell`, has no `export`.
     let set = |(name, value): &(&str, String)| {
         format!(r#"test -n "$shell" && setenv {name} {value} || export {name}={value}; "#)
     };
-    Ok(variables.iter().map(set).collect())
+    Ok(variables(node, devices)?.iter().map(set).collect())
 }
 
 /// Returns GPUs that are free now. Without a claim, another job can get the same ones.

@@ -98,7 +98,7 @@ fn lacks_dns(api: &dyn Connection, node: &BestNode) -> bool {
 }
 
 /// ssh reads a leading `-` as an option, `@` as a user name, and `127.1` or `0x7f000001` as an address.
-fn is_host_name(name: &str) -> bool {
+pub(crate) fn is_host_name(name: &str) -> bool {
     let lower = name.to_ascii_lowercase();
     let last = lower
         .trim_end_matches('.')
@@ -159,15 +159,25 @@ fn may_map_names(line: &str) -> bool {
 }
 
 fn ssh_host_name(name: &str) -> Option<String> {
-    let output = Command::new("ssh")
-        .args(["-G", name])
+    let mut settings = ssh_settings(name, &[]).into_iter();
+    settings.find_map(|(name, value)| (name == "hostname").then_some(value))
+}
+
+/// Returns the names and values of ssh's settings for `host`, or none if ssh fails. It connects nowhere.
+pub(crate) fn ssh_settings(host: &str, options: &[String]) -> Vec<(String, String)> {
+    let mut ssh = Command::new("ssh");
+    let output = ssh
+        .arg("-G")
+        .args(options)
+        .arg(host)
         .stdin(Stdio::null())
-        .output()
-        .ok()?;
-    let text = String::from_utf8(output.stdout).ok()?;
-    text.lines()
-        .find_map(|line| line.strip_prefix("hostname "))
-        .map(Into::into)
+        .output();
+    let text = output.map(|output| output.stdout).unwrap_or_default();
+    let text = String::from_utf8_lossy(&text);
+    let settings = text.lines().filter_map(|line| line.split_once(' '));
+    settings
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect()
 }
 
 #[cfg(test)]

@@ -56,6 +56,16 @@ impl Invocation {
 
 /// Runs the command. Exits with 0 on success, 1 on failure and 2 on a usage error.
 pub(crate) fn main() -> ExitCode {
+    // It is not for users, and each job would wait for the parser of all other commands.
+    let mut arguments = std::env::args_os().skip(1);
+    if arguments
+        .next()
+        .is_some_and(|first| first == peermon_supervisor::COMMAND)
+    {
+        let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());
+        return peermon_supervisor::main(&Vec::from_iter(arguments));
+    }
+
     complete_if_requested(Cli::command);
     let invocation = Invocation::parse();
     let name = invocation.name();

@@ -3,7 +3,9 @@
 use crate::Failure;
 use crate::output::{Output, parse_bytes};
 use clap::ValueEnum;
-use peermon_api::{BestNode, BestQuery, BestResponse, Connection, ConnectionExt, RankBy};
+use peermon_api::{
+    BestNode, BestQuery, BestResponse, Connection, ConnectionExt, ExcludedNode, RankBy,
+};
 
 /// Node requirements and ranking options.
 #[derive(clap::Args, Clone, Debug)]
@@ -73,7 +75,7 @@ pub(crate) struct SelectionArgs {
 // The number of nodes to select.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub(crate) struct CountArg {
-    /// Maximum number of nodes [default: 1]
+    /// Number of nodes [default: 1]
     #[arg(short, long = "count", value_name = "N", value_parser = parse_count)]
     pub(crate) n: Option<usize>,
 }
@@ -253,26 +255,33 @@ pub(crate) fn no_eligible_nodes(
 
 /// Lists the first few excluded nodes with their reasons.
 pub(crate) fn describe_exclusions(response: &BestResponse) -> String {
-    const SHOWN_MAX: usize = 8;
-    if response.left_out.is_empty() {
-        return "no eligible nodes: the daemon knows no nodes; check `peermon status`".to_string();
+    match response.left_out.len() {
+        0 => "no eligible nodes: the daemon knows no nodes; check `peermon status`".into(),
+        count => format!(
+            "no eligible nodes ({count} excluded):\n{}",
+            list_exclusions(&response.left_out)
+        ),
     }
+}
 
-    let mut lines = vec![format!(
-        "no eligible nodes ({} excluded):",
-        response.left_out.len()
-    )];
-    lines.extend(
-        response
-            .left_out
-            .iter()
-            .take(SHOWN_MAX)
-            .map(|l| format!("  {}: {}", l.name, l.reason)),
+/// Returns the message for a command that needs `n` nodes and has `found` fewer. `remedy` names its options.
+pub(crate) fn too_few(n: usize, found: usize, excluded: &[ExcludedNode], remedy: &str) -> String {
+    let text = format!(
+        "only {found} of {n} requested nodes are eligible; {remedy}\n{}",
+        list_exclusions(excluded)
     );
-    if response.left_out.len() > SHOWN_MAX {
+    text.trim_end().into()
+}
+
+/// Returns a line for each of the first few nodes, with its reason.
+pub(crate) fn list_exclusions(nodes: &[ExcludedNode]) -> String {
+    const SHOWN_MAX: usize = 8;
+    let shown = nodes.iter().take(SHOWN_MAX);
+    let mut lines = Vec::from_iter(shown.map(|node| format!("  {}: {}", node.name, node.reason)));
+    if nodes.len() > SHOWN_MAX {
+        let more = nodes.len() - SHOWN_MAX;
         lines.push(format!(
-            "  ... and {} more; see `peermon best --explain`",
-            response.left_out.len() - SHOWN_MAX
+            "  ... and {more} more; see `peermon best --explain`"
         ));
     }
     lines.join("\n")

@@ -1,7 +1,8 @@
 //! What the agent provides to features.
 
-use peermon_api::gpus::GpuAllocation;
+use peermon_api::gpus::{GpuAllocation, GpuStatus};
 use peermon_api::hardware::FaultView;
+use peermon_api::workloads::LocalJob;
 use peermon_api::{Reply, Route};
 use peermon_model::Principal;
 use peermon_model::{Extension, Instant, NodeId, ProcessPrivacy, Samples, Snapshot};
@@ -44,6 +45,11 @@ pub trait Host: Send + Sync {
     /// Replaces the GPUs that a batch scheduler has allocated on this node, as `author` reports
     /// them. They are held for `lease`, or until the author is revoked.
     fn allocate_gpus(&self, author: NodeId, allocations: &[GpuAllocation], lease: Duration);
+
+    /// Replaces the jobs of `peermon run` that this node measures, and whose GPUs it shows as held.
+    ///
+    /// `jobs` is called once, with the node's GPUs. No claim can take one of them until it has returned.
+    fn update_jobs(&self, jobs: &mut dyn FnMut(&[GpuStatus]) -> Vec<LocalJob>);
 
     /// Returns the latest collection round, which includes the top processes, without making
     /// collectors run more often.

@@ -3,8 +3,9 @@
 use crate::{Context, EditFn, Feature, Host, Setting, Settings, SettingsMap};
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use peermon_api::gpus::GpuAllocation;
+use peermon_api::gpus::{GpuAllocation, GpuStatus};
 use peermon_api::hardware::FaultView;
+use peermon_api::workloads::LocalJob;
 use peermon_api::{Caller, Dispatch, Error, Reply, Role, Route};
 use peermon_model::Principal;
 use peermon_model::{
@@ -360,6 +361,10 @@ impl Host for MemoryHost {
 
     /// These nodes have no GPUs.
     fn allocate_gpus(&self, _: NodeId, _: &[GpuAllocation], _: std::time::Duration) {}
+
+    fn update_jobs(&self, jobs: &mut dyn FnMut(&[GpuStatus]) -> Vec<LocalJob>) {
+        jobs(&[]);
+    }
 
     fn advertise(&self, extension: Extension, value: Option<Vec<u8>>) {
         if self.network.members.borrow()[self.index]

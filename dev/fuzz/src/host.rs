@@ -102,13 +102,6 @@ pub(crate) const NETLINK_SOCKETS: Target = Target {
     },
 };
 
-/// Any user can start a shell with such a command.
-pub(crate) const RUN_MARKER: Target = Target {
-    name: "run-marker",
-    run: |input| fuzzing::run_marker(text(input)?).then_some(()),
-    seeds: || texts(&["true peermon-job run-0000000a node=a name=b cpus=2 memory=9 gpus=0+1; c"]),
-};
-
 pub(crate) const SMARTCTL: Target = Target {
     name: "smartctl",
     run: |input| peermon_faults::fuzzing::smartctl(input).then_some(()),

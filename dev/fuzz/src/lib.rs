@@ -47,7 +47,6 @@ pub const TARGETS: &[Target] = &[
     host::KERNEL_LOG,
     host::NETLINK_QDISC,
     host::NETLINK_SOCKETS,
-    host::RUN_MARKER,
     host::SMARTCTL,
     languages::ALERT_RULE,
     languages::EXPRESSION,

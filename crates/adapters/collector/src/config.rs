@@ -2,6 +2,7 @@
 
 use crate::collect::COLLECTORS;
 use crate::collect::custom::{CustomMetric, check_count};
+use crate::collect::workloads::LocalJobs;
 use crate::error::ConfigError;
 use peermon_faults::Faults;
 use peermon_model::{ProcessPrivacy, Selector};
@@ -25,8 +26,8 @@ pub struct Config {
     pub system_window: Option<Duration>,
     /// Whether to open hardware performance counters.
     pub hardware_counters: bool,
-    /// The node's name. Jobs that `peermon run` started for other nodes are ignored.
-    pub node: String,
+    /// The jobs of `peermon run` to measure.
+    pub jobs: LocalJobs,
     /// Where the collectors report hardware faults.
     pub faults: Faults,
     /// Level of detail reported for individual processes.

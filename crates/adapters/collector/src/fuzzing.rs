@@ -1,17 +1,11 @@
 //! The private parsers that `dev/fuzz` has targets for. Each returns whether it understood its input.
 
 use crate::collect::networks::diag;
-use crate::collect::workloads::{self, RunMarker};
+use crate::collect::workloads;
 
 /// Recognises the workload of a cgroup, such as `/system.slice/nginx.service`.
 pub fn cgroup_path(path: &str) -> bool {
     workloads::is_recognised(path)
-}
-
-/// Parses the command of a shell that may be a job of `peermon run`.
-pub fn run_marker(command: &str) -> bool {
-    RunMarker::program_name(command);
-    RunMarker::parse(command).is_some()
 }
 
 /// Parses a netlink datagram that lists TCP connections.

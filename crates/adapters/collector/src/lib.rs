@@ -51,7 +51,7 @@ pub use collect::console::CONSOLE_IN_USE;
 pub use collect::custom::CustomMetric;
 pub use collect::processes::search::{local_user_id, names_of_users, user_processes};
 pub use collect::systemd::UNIT_STATE;
-pub use collect::workloads::RunMarker;
+pub use collect::workloads::LocalJobs;
 pub use collect::{
     COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup,
     changes_rarely, full_file_systems, metric_lists,

@@ -39,8 +39,9 @@ impl Daemon {
             peermon_collector::keep_user_names_in(&config.node.state_dir);
         }
         let faults = peermon_faults::Faults::default();
-        let source = crate::collect::build_source(&config, &faults)?;
-        Self::launch(event_loop::start(config, source, faults)?)
+        let jobs = peermon_collector::LocalJobs::default();
+        let source = crate::collect::build_source(&config, &faults, &jobs)?;
+        Self::launch(event_loop::start(config, source, faults, jobs)?)
     }
 
     /// Like [`Daemon::start`], with `source` in the place of the configured collectors.
@@ -49,7 +50,12 @@ impl Daemon {
     ///
     /// See [`Daemon::start`].
     pub fn start_with_source(config: Config, source: Box<dyn Source>) -> Result<Self, StartError> {
-        Self::launch(event_loop::start(config, source, Default::default())?)
+        Self::launch(event_loop::start(
+            config,
+            source,
+            Default::default(),
+            Default::default(),
+        )?)
     }
 
     fn launch(started: Started) -> Result<Self, StartError> {

@@ -154,12 +154,13 @@ fn spawn(
     let weak = Arc::downgrade(shared);
     let own_config = config.clone();
     let faults = shared.faults.clone();
+    let jobs = shared.jobs.clone();
     let rebuild = move || {
         let cx = weak.upgrade().and_then(|shared| shared.context());
         // The first round can precede the start of the runtime.
         let pause = cx.map_or(own_config.engine.period, |cx| cx.report_panic("collectors"));
         peermon_platform::thread::sleep(pause);
-        crate::collect::build_source(&own_config, &faults).ok()
+        crate::collect::build_source(&own_config, &faults, &jobs).ok()
     };
     CollectorHandle::start(
         source,

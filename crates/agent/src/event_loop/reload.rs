@@ -7,6 +7,7 @@ use crate::shared::Shared;
 use crate::systemd::SystemdNotifier;
 use peermon_admin::ConfigOverrides;
 use peermon_admin::api::ConfigValue;
+use peermon_collector::LocalJobs;
 use peermon_collector::Source;
 use peermon_faults::Faults;
 use std::collections::VecDeque;
@@ -98,9 +99,10 @@ impl Reloader {
         let reread = self.reread;
         self.reread &= self.requests.len() > 1;
         let faults = self.shared.faults.clone();
+        let jobs = self.shared.jobs.clone();
         let read = move || {
             let loaded = peermon_runtime::panic::catch(|| {
-                load(local, reread, &overrides, &current, &faults)
+                load(local, reread, &overrides, &current, &faults, &jobs)
             });
             let loaded = loaded.unwrap_or_else(|error| Err(error.into()));
             sender.send(Message::ConfigLoaded(loaded));
@@ -167,6 +169,7 @@ fn load(
     overrides: &ConfigOverrides,
     current: &Config,
     faults: &Faults,
+    jobs: &LocalJobs,
 ) -> Result<Box<LoadedConfig>, ReloadError> {
     let local = if reread { local.reload()? } else { local };
     let (new, values) = cluster::apply(&local, overrides);
@@ -181,7 +184,7 @@ fn load(
         // Options that require a restart keep their current values.
         let mut config = current.clone();
         config.copy_reloadable(&new);
-        Some(collect::build_source(&config, faults)?)
+        Some(collect::build_source(&config, faults, jobs)?)
     } else {
         None
     };

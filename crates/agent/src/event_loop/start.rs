@@ -26,6 +26,7 @@ use crate::signals::Signals;
 use crate::state::{Machine, StateDir, StateError};
 use crate::systemd::SystemdNotifier;
 use crate::{clock, ebpf, self_metrics};
+use peermon_collector::LocalJobs;
 use peermon_collector::Source;
 use peermon_faults::Faults;
 use peermon_model::{Facts, Metric, NodeId, Registry};
@@ -78,6 +79,7 @@ pub(crate) fn start(
     config: Config,
     source: Box<dyn Source>,
     faults: Faults,
+    jobs: LocalJobs,
 ) -> Result<Started, StartError> {
     log_warnings(&config);
     let state = StateDir::open(
@@ -103,6 +105,7 @@ pub(crate) fn start(
     restore_faults(&config, key.id(), &faults);
     let mut shared = Shared::new(key.id(), sender, registry(), config.sparklines.limits());
     shared.faults = faults;
+    shared.jobs = jobs;
     let shared = Arc::new(shared);
     shared.warn_unknown_vitals(&config.record.vital);
 

@@ -5,6 +5,7 @@
 //! workload. Limits, start times, OOM kills, GPUs and health are published when they change and
 //! once a minute, and the rest every 10 s.
 
+use crate::gpus::AssignedGpu;
 use crate::{Call, Route};
 use peermon_model::Unit::{Bytes, Count, Seconds};
 use peermon_model::{LabelValues, Metric, Timestamp, Unit};
@@ -98,6 +99,34 @@ pub static JOBS_WAIT: Metric = Metric::gauge(
     "Time for which the oldest of the user's waiting jobs on this node has waited. Absent if none.",
 )
 .with_labels(&["user"]);
+
+/// A job of `peermon run` to which the local node has granted resources.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LocalJob {
+    /// The job's ID.
+    pub id: String,
+    /// Its name, or empty.
+    pub name: String,
+    /// Who submitted it.
+    pub user: String,
+    /// The requested CPUs, or 0.
+    pub cpus: u32,
+    /// The requested memory in bytes, or 0.
+    pub memory: u64,
+    /// Its GPUs.
+    pub gpus: Vec<AssignedGpu>,
+    /// Its supervisor, once that has reported.
+    pub process: Option<JobProcess>,
+}
+
+/// The process from which all processes of a job descend.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JobProcess {
+    /// Its ID.
+    pub pid: u32,
+    /// The user who has reported it. Only that user's process counts.
+    pub uid: u32,
+}
 
 /// Lists the running workloads of the cluster, with their usage and limits.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]

@@ -127,6 +127,8 @@ impl Extension {
     pub const WAITING: Extension = Extension(23);
     /// Hashes of the domain names of targets that the node has found to be its own.
     pub const DOMAIN_NAMES: Extension = Extension(25);
+    /// Present if the node can supervise jobs. The path of its executable, or empty if the host has none.
+    pub const SUPERVISOR: Extension = Extension(26);
     /// Present while the daemon is in safe mode, in which it polls no targets.
     pub const SAFE_MODE: Extension = Extension(30);
     /// Present while a stopping daemon finishes its scrapes. Other nodes then take over its targets.

@@ -32,7 +32,12 @@ const RULES: [Rule; 7] = [
 
 pub(crate) fn advise(job: &JobReport) -> String {
     if job.state == JobState::Waiting {
-        return "`peermon job list --state waiting` shows its place.".into();
+        return "`peermon job list --state waiting` shows the other waiting jobs.".into();
+    }
+    if job.state == JobState::Unknown {
+        return "The job may still wait or run, so do not start it again. Its state returns when \
+                its node answers, or is removed."
+            .into();
     }
     if job.nodes.is_empty() && job.state == JobState::Running {
         return "The job has not been sampled yet.".into();

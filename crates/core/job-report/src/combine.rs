@@ -23,7 +23,7 @@ impl JobReport {
     /// If the records belong to several jobs, it chooses the latest Slurm job. Of the jobs of
     /// `peermon run` it chooses the first, because any later one has copied its ID.
     pub fn new(records: Records) -> Option<JobReport> {
-        let mut launches = records.launches.merged();
+        let mut launches = records.launches;
         launches.sort_by_key(|launch| launch.submitted);
         let mut jobs = separate(records.summaries);
         let Some(first) = jobs.first() else {

@@ -1,7 +1,8 @@
 //! Totals of many jobs, and their ranking by unused allocation.
 
 use crate::amount::{add, higher, is_amount};
-use crate::launch::{Launch, Launches, merge_all};
+use crate::launch::Launch;
+use crate::merge::{Launches, merge_all};
 use crate::summary::{JobState, Summary, are_short};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -97,9 +98,9 @@ impl Ledger {
         }
     }
 
-    /// Adds a record of a job of `peermon run`.
-    pub fn add_launch(&mut self, launch: &Launch) {
-        self.launches.add("", launch);
+    /// Adds a record of a job of `peermon run` that the daemon on `node` wrote.
+    pub fn add_launch(&mut self, node: &str, launch: &Launch) {
+        self.launches.add(node, launch);
     }
 
     /// Returns the approximate memory of the ledger, in bytes.
@@ -161,12 +162,25 @@ impl Ranking {
 
     /// Adds each record of `peermon run` to its job, or as a job that was never sampled.
     pub fn join(&mut self) {
-        let indices = self.jobs.iter().enumerate();
-        // ssh can log in under another name, so the ID alone identifies the job.
-        let mut sampled = BTreeMap::from_iter(indices.map(|(index, job)| (job.id.clone(), index)));
-        self.launches.sort_by_key(|launch| launch.submitted);
-        for launch in std::mem::take(&mut self.launches) {
-            let index = sampled.remove(&launch.id).unwrap_or_else(|| {
+        let mut sampled = BTreeMap::<_, Vec<_>>::new();
+        for (index, job) in self.jobs.iter().enumerate() {
+            sampled.entry(job.id.clone()).or_default().push(index);
+        }
+        // ssh can log in under another name, so a job takes another user's samples if none are left for it.
+        let is_own = |launch: &Launch, index: usize| self.jobs[index].user == launch.user;
+        let mut launches = std::mem::take(&mut self.launches);
+        launches.sort_by_key(|launch| {
+            let mut indices = sampled.get(&launch.id).into_iter().flatten();
+            (
+                !indices.any(|index| is_own(launch, *index)),
+                launch.submitted,
+            )
+        });
+
+        for launch in launches {
+            let indices = sampled.entry(launch.id.clone()).or_default();
+            indices.sort_by_key(|index| self.jobs[*index].user == launch.user);
+            let index = indices.pop().unwrap_or_else(|| {
                 self.jobs.push(JobTotals {
                     state: launch.state,
                     ..JobTotals::default()
@@ -201,7 +215,7 @@ impl Ranking {
 fn recency(state: JobState, start: Timestamp) -> (u8, Option<Timestamp>, Reverse<Timestamp>) {
     let latest_first = Reverse(start);
     match state {
-        JobState::Running => (0, None, latest_first),
+        JobState::Running | JobState::Unknown => (0, None, latest_first),
         JobState::Waiting => (1, Some(start), latest_first),
         _ => (2, None, latest_first),
     }
@@ -251,7 +265,7 @@ impl JobTotals {
         self.end = self.end.max(launch.end);
         self.nodes = launch.node_count;
         let outcome = launch.outcome.as_ref().filter(|_| !self.state.is_active());
-        self.detail = outcome.map(|o| o.text.clone()).unwrap_or_default();
+        self.detail = outcome.map_or(&launch.note, |o| &o.text).clone();
         self.launch = Some(launch);
     }
 

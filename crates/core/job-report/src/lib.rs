@@ -10,6 +10,8 @@ mod devices;
 mod gpus;
 mod launch;
 mod ledger;
+mod merge;
+mod outcome;
 mod report;
 mod summary;
 #[cfg(test)]
@@ -18,8 +20,10 @@ mod tracker;
 
 pub use advice::format_cpus;
 pub use gpus::{GpuSummary, JobGpu};
-pub use launch::{JobEnding, JobOutcome, JobRequest, Launch, Launches};
+pub use launch::{JobPart, JobRequest, JobSetback, Launch};
 pub use ledger::{JobOrder, JobTotals, Ledger, Ranking, UserAllocation};
+pub use merge::Launches;
+pub use outcome::{JobEnding, JobOutcome};
 pub use report::{JobNode, JobReport, JobTimeline, JobUsage, NodeSummary, OtherJob, Records};
 pub use summary::{JobState, Mark, Summary, is_run_id};
 pub use tracker::{Tracker, Usage};

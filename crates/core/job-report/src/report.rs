@@ -1,7 +1,7 @@
 //! Combines the summaries of one job.
 
 use crate::gpus::JobGpu;
-use crate::launch::{Launch, Launches};
+use crate::launch::Launch;
 use crate::summary::{JobState, Summary};
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -21,8 +21,8 @@ pub struct NodeSummary {
 pub struct Records {
     /// The summaries.
     pub summaries: Vec<NodeSummary>,
-    /// The reports of `peermon run`.
-    pub launches: Launches,
+    /// The merged records of `peermon run`, one for each user who has used the ID.
+    pub launches: Vec<Launch>,
 }
 
 /// What a job used on all its nodes, compared with what it requested.

@@ -24,10 +24,12 @@ pub enum JobState {
     Finished,
     /// Its command failed on some node, or could not be started.
     Failed,
-    /// Nobody saw its end, for example because its node died.
+    /// It has ended, and nobody saw how, for example because its node rebooted.
     Lost,
     /// Its owner cancelled or interrupted it.
     Cancelled,
+    /// A node that knows its state does not answer. It may still wait or run.
+    Unknown,
     /// It is waiting for its turn.
     Waiting,
     /// It is running.
@@ -37,9 +39,10 @@ pub enum JobState {
 
 impl JobState {
     /// All states, in the order of a job's life.
-    pub const ALL: [JobState; 6] = [
+    pub const ALL: [JobState; 7] = [
         Self::Waiting,
         Self::Running,
+        Self::Unknown,
         Self::Finished,
         Self::Failed,
         Self::Cancelled,
@@ -51,6 +54,7 @@ impl JobState {
         match self {
             Self::Waiting => "waiting",
             Self::Running => "running",
+            Self::Unknown => "unknown",
             Self::Finished => "finished",
             Self::Failed => "failed",
             Self::Cancelled => "cancelled",
@@ -58,9 +62,9 @@ impl JobState {
         }
     }
 
-    /// Returns whether the job is waiting or running.
+    /// Returns whether the job may be waiting or running.
     pub const fn is_active(self) -> bool {
-        matches!(self, Self::Waiting | Self::Running)
+        matches!(self, Self::Waiting | Self::Running | Self::Unknown)
     }
 }
 
@@ -183,6 +187,12 @@ impl Summary {
 pub fn is_run_id(id: &str) -> bool {
     let digits = id.strip_prefix("run-").unwrap_or_default();
     digits.len() == 8 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns as much of the first line of `text` as a record can hold.
+pub(crate) fn first_line(text: &str) -> String {
+    let line = text.lines().next().unwrap_or_default();
+    line[..line.floor_char_boundary(TEXT_BYTES_MAX)].into()
 }
 
 pub(crate) fn are_short(texts: [&str; 3]) -> bool {

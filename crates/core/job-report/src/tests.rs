@@ -78,7 +78,7 @@ fn report(summaries: impl IntoIterator<Item = (&'static str, Summary)>) -> JobRe
     });
     let records = Records {
         summaries: summaries.collect(),
-        launches: crate::Launches::default(),
+        launches: Vec::new(),
     };
     JobReport::new(records).expect("a report")
 }

@@ -135,6 +135,22 @@ impl GpuSummary {
         by_vendor.values().any(|suitable| *suitable >= needed)
     }
 
+    /// Returns whether a job might get its GPUs if none were in use. The summary describes only the
+    /// free ones and those of jobs, so any other may be suitable.
+    pub fn could_satisfy(&self, required: &GpuRequirement) -> bool {
+        let total = |counts: &mut dyn Iterator<Item = &u8>| counts.copied().map(u32::from).sum();
+        let others: u32 = total(&mut self.others.values());
+        let undescribed = others.saturating_sub(total(&mut self.granted.values()));
+
+        let mut idle = self.clone();
+        idle.release_jobs();
+        let rest = GpuRequirement {
+            count: required.count.saturating_sub(undescribed),
+            ..required.clone()
+        };
+        rest.count == 0 || idle.satisfies(&rest, 0.0)
+    }
+
     /// Returns a description such as `1 of 4 GPUs free: 1 A100 with 79.0 GiB; 2 busy, 1 lost`.
     pub fn describe(&self) -> String {
         let free: u32 = self.free.values().copied().map(u32::from).sum();

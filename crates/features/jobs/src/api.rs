@@ -3,16 +3,17 @@
 use peermon_api::compare::ComparisonFinding;
 use peermon_api::gpus::AssignedGpu;
 use peermon_api::history::{QUERY_TIMEOUT, UnansweredNode};
-use peermon_api::{BestQuery, BestResponse, Call, Role, Route};
+use peermon_api::{BestQuery, BestResponse, Call, ExcludedNode, Role, Route};
 use peermon_model::Timestamp;
+use peermon_supervisor::ProcessId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use utoipa::ToSchema;
 
 pub use peermon_job_report::{
-    JobEnding, JobGpu, JobNode, JobOrder, JobOutcome, JobReport, JobRequest, JobState, JobTimeline,
-    JobTotals, JobUsage, Launch, UserAllocation,
+    JobEnding, JobGpu, JobNode, JobOrder, JobOutcome, JobPart, JobReport, JobRequest, JobSetback,
+    JobState, JobTimeline, JobTotals, JobUsage, Launch, UserAllocation,
 };
 
 /// Reports on a running or finished job across its nodes, including nodes that are down.
@@ -21,7 +22,7 @@ pub use peermon_job_report::{
 pub struct GetJob {
     /// A Slurm job ID, or the ID that `peermon run` printed.
     pub id: String,
-    /// Considers only the jobs of this user.
+    /// Considers only the jobs of this user. Without it, the caller's own job comes first.
     pub user: Option<String>,
     /// Considers only the jobs that started before this time, in Unix seconds.
     pub before: Option<Timestamp>,
@@ -41,6 +42,9 @@ pub struct JobResponse {
     /// How some of its nodes differed from the others: slow ranks first, then software and hardware.
     #[serde(default)]
     pub differences: Vec<ComparisonFinding>,
+    /// Its place and what stops it, if it waits for its turn.
+    #[serde(default)]
+    pub waiting: Option<WaitingJob>,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,
     /// Other reasons why the report may be incomplete.
@@ -129,6 +133,9 @@ pub struct WaitingJob {
     pub place: u32,
     /// Its place and what it waits for, such as `3rd; needs 2 GPUs, 1 CPU on one node`.
     pub detail: String,
+    /// Up to eight nodes that would not take it even after their other jobs, with the reasons of `best`.
+    #[serde(default)]
+    pub obstacles: Vec<ExcludedNode>,
 }
 
 /// What one user's jobs of `peermon run` hold and wait for.
@@ -148,7 +155,7 @@ pub struct JobShare {
 /// most `hold` seconds. The job belongs to the caller.
 ///
 /// A waiting job keeps its turn only while the caller repeats this request at once, or after
-/// `retry_after`. Grants lapse unless the caller starts the job through `jobs/update` within 8 s.
+/// `retry_after`. It is lost when its `client` has ended, or without one after ten minutes of silence. Grants lapse unless the caller starts the job through `jobs/update` within 8 s.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SubmitJob {
@@ -164,6 +171,43 @@ pub struct SubmitJob {
     pub submitted: Option<Timestamp>,
     /// The most seconds to wait for a response, up to 300.
     pub hold: f64,
+    /// Whether a job that does not wait needs all `n` nodes. Otherwise it accepts fewer.
+    pub needs_all: bool,
+    /// The process that waits.
+    #[schema(value_type = Option<Object>)]
+    pub client: Option<ProcessId>,
+    /// Present if the job will have supervisors.
+    pub scope: Option<JobScope>,
+}
+
+/// Names what a job's start depends on, so that its failure keeps only similar jobs off a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct JobScope {
+    /// A text of up to 64 bytes that is equal for jobs which log in the same way.
+    pub login: String,
+    /// Another that is equal for jobs with the same directories and limits.
+    pub place: String,
+}
+
+/// Why a job could not start on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Setback {
+    /// The step that failed.
+    pub cause: SetbackCause,
+    /// The reason in words, which all users can read.
+    pub reason: String,
+}
+
+/// The parts of a [`JobScope`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum SetbackCause {
+    /// No supervisor has answered.
+    Login,
+    /// The supervisor has refused the job.
+    Place,
 }
 
 impl SubmitJob {
@@ -200,7 +244,7 @@ pub enum TurnState {
     Waiting,
     /// It has its grants.
     Granted,
-    /// It does not wait, and no node has room for it.
+    /// It does not wait, and too few nodes have room for it. Or it waits, and too few ever will.
     NoRoom,
     /// It was cancelled while it waited.
     Cancelled,
@@ -232,6 +276,14 @@ pub struct UpdateJob {
     pub outcome: Option<JobOutcome>,
     /// What has happened on its nodes.
     pub parts: Vec<PartUpdate>,
+    /// For `start`, a secret of up to 64 bytes with which the job's supervisors report on it. Without
+    /// one, the nodes rely on the client.
+    pub attempt: Option<String>,
+    /// The process that starts the job.
+    #[schema(value_type = Option<Object>)]
+    pub client: Option<ProcessId>,
+    /// The same as in `jobs/submit`.
+    pub scope: Option<JobScope>,
 }
 
 impl Call for UpdateJob {
@@ -247,10 +299,12 @@ pub struct PartUpdate {
     pub node: String,
     /// What has happened.
     pub step: PartStep,
-    /// For `detach`, the ID of the process that waits for the job.
+    /// For `detach` without a supervisor, the ID of the process that waits for the job.
     pub pid: Option<u32>,
     /// For `end`, how it ended.
     pub outcome: Option<JobOutcome>,
+    /// For `end`, why it could not start.
+    pub setback: Option<Setback>,
 }
 
 /// The steps of a job on one node.
@@ -259,11 +313,16 @@ pub struct PartUpdate {
 pub enum PartStep {
     /// The client takes the grant, and is about to start the command.
     Start,
-    /// The client is still there. Without this, a job that the node cannot see loses its grant after 30 s.
+    /// The client is still there. Without this, a job loses its grant after 30 s if its supervisor has
+    /// not reported, and after two minutes if it has none.
     #[default]
     Renew,
-    /// The job continues without its client, and the node follows it.
+    /// The supervisor is ready to start the command. It also renews the grant.
+    Ready,
+    /// The job has started, and the node follows it.
     Detach,
+    /// The client does not know whether the job has started. If it has not, it never will there.
+    Withdraw,
     /// The job has ended there, and its grant is free.
     End,
 }
@@ -275,24 +334,39 @@ pub struct UpdatedJob {
     pub cancelled: bool,
     /// The reason for each node that has not taken its update, by node ID.
     pub failed: BTreeMap<String, String>,
+    /// The IDs of those nodes that are members and have not answered.
+    #[serde(default)]
+    pub silent: BTreeSet<String>,
+    /// For `start`, the path of peermon on each node that can supervise jobs, by node ID. It can be empty.
+    #[serde(default)]
+    pub executables: BTreeMap<String, String>,
+    /// For `start`, the IDs of the nodes whose peermon is too old for a supervisor.
+    #[serde(default)]
+    pub too_old: BTreeSet<String>,
 }
 
-/// Cancels waiting jobs, wherever they were submitted. Only an admin can cancel another user's.
+/// Cancels jobs, wherever they were submitted. Only an admin can cancel another user's.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct CancelWaiting {
+pub struct CancelJobs {
     /// The IDs of the jobs.
     pub ids: Vec<String>,
+    /// Whether to end running jobs too. They are listed as cancelled once their processes have ended.
+    #[serde(default)]
+    pub running: bool,
 }
 
-impl Call for CancelWaiting {
+impl Call for CancelJobs {
     type Response = CancelledJobs;
     const ROUTE: Route = Route::control("jobs/cancel", Role::User).timeout(Duration::from_mins(1));
 }
 
-/// The result of [`CancelWaiting`].
+/// The result of [`CancelJobs`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct CancelledJobs {
-    /// The IDs of the jobs that were waiting, and have been cancelled.
+    /// The IDs of the jobs that were cancelled while they waited. They will never start.
     pub cancelled: Vec<String>,
+    /// The reason for each node at which jobs wait, and which has not answered, by name.
+    #[serde(default)]
+    pub unanswered: BTreeMap<String, String>,
 }

@@ -2,11 +2,16 @@
 
 use peermon_api::Error;
 use peermon_job_report::{JobRequest, JobState, Launch};
+use peermon_model::Timestamp;
 use peermon_node::turns::Ticket;
-use peermon_runtime::now;
 
-/// Returns the record of a job that has waited until now.
-pub(crate) fn to_launch(ticket: &Ticket) -> Launch {
+/// Returns what identifies a job. Another user may copy its ID. The keys of one ID are adjacent.
+pub(crate) fn key(launch: &Launch) -> String {
+    format!("{} {}", launch.id, launch.user)
+}
+
+/// Returns the record of a job that has waited until `time`.
+pub(crate) fn to_launch(ticket: &Ticket, time: Timestamp) -> Launch {
     let request = ticket.request();
     Launch {
         id: ticket.id.clone(),
@@ -20,7 +25,7 @@ pub(crate) fn to_launch(ticket: &Ticket) -> Launch {
         },
         submitted: ticket.submitted,
         start: ticket.submitted,
-        end: now().max(ticket.submitted),
+        end: time.max(ticket.submitted),
         node_count: ticket.query.n as u32,
         ..Launch::default()
     }

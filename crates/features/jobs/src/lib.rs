@@ -2,13 +2,16 @@
 //! across nodes.
 //!
 //! A job is submitted to the `queue` of its client's daemon, and gets its resources from the
-//! `grants` of its nodes. The client then starts it, and reports on it through `update`.
+//! `grants` of its nodes. The client takes those through `update`, and starts a supervisor on each
+//! node, which reports to the `grants` there. Both keep a `journal`, so they survive a restart.
 //!
 //! Each node summarises its own jobs from their series, and emits the summaries as events. History
 //! stores those, copies them to two other nodes, and keeps them for as long as its hourly rollups.
 
 pub mod api;
+mod cancel;
 mod grants;
+mod journal;
 mod launch;
 mod list;
 mod queue;
@@ -57,12 +60,12 @@ struct Jobs {
 impl Jobs {
     /// Returns the records in memory: those of active jobs, and those that history may not have yet.
     fn current(&self, keep: impl Fn(&Record) -> bool) -> Vec<Record> {
-        let active = self
+        let launches = self
             .queue
             .current()
             .into_iter()
             .chain(self.grants.current());
-        let mut records = Vec::from_iter(active.map(Record::Launch).filter(&keep));
+        let mut records = Vec::from_iter(launches.map(Record::Launch).filter(&keep));
         records.extend(self.recorder.current(keep));
         records
     }
@@ -86,6 +89,7 @@ fn start(cx: &Context) {
         scans: Slots::new(QUERIES_MAX, QUERIES_PER_CALLER_MAX),
     };
     update::register(&jobs);
+    cancel::register(&jobs);
     list::register(&jobs);
     report::register(&jobs);
 }

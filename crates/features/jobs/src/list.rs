@@ -6,17 +6,17 @@
 use crate::Jobs;
 use crate::api::{JobList, ListJobs, ListWaiting, WaitingList};
 use crate::record::Record;
-use crate::report::{live_nodes, node_name};
+use crate::report::{complete, live_nodes, names, node_name};
 use futures_util::{StreamExt, stream};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::history::{JOB_EVENTS, ScanEvents, UnansweredNode};
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_job_report::{JobOrder, JobState, JobTotals, Launch, Ledger, Ranking};
+use peermon_job_report::{JobOrder, JobState, JobTotals, Ledger, Ranking};
 use peermon_model::NodeEntry;
 use peermon_model::Principal;
 use peermon_model::{NodeId, Snapshot, Timestamp};
 use peermon_runtime::requester;
-use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, blocking, is_live, now};
+use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, blocking, now};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -58,7 +58,7 @@ impl Call for RankJobs {
 #[derive(Default, Serialize, Deserialize)]
 struct NodeRankings {
     own: Ranking,
-    /// By the name of a node that is down.
+    /// By the name of a node that is down or was removed.
     copies: BTreeMap<String, Replica>,
 }
 
@@ -171,9 +171,9 @@ fn parse_states(list: Option<&str>) -> Result<Vec<JobState>, Error> {
 
 /// Says where each waiting job stands in the order of the cluster.
 fn add_places(jobs: &mut [JobTotals], waiting: &WaitingList) {
-    let places = BTreeMap::from_iter(waiting.jobs.iter().map(|job| (&job.id, job)));
+    let places = BTreeMap::from_iter(waiting.jobs.iter().map(|job| ((&job.id, &job.user), job)));
     for job in jobs.iter_mut().filter(|job| job.state == JobState::Waiting) {
-        if let Some(found) = places.get(&job.id) {
+        if let Some(found) = places.get(&(&job.id.clone(), &job.user.clone())).copied() {
             job.place = Some(found.place);
             job.detail.clone_from(&found.detail);
         }
@@ -215,7 +215,9 @@ impl Cluster<'_> {
         request: &RankJobs,
     ) -> Result<(Ranking, BTreeMap<String, UnansweredNode>), Error> {
         let cx = &self.jobs.cx;
-        let down = down_nodes(self.table);
+        let live = names(self.table, true);
+        let down = &names(self.table, false) - &live;
+        let mut silent = down.clone();
         // Any node can hold the copy of one that is down, or know the end of a job that ran elsewhere.
         let peers = live_nodes(self.table);
         let mut answers = stream::iter(peers)
@@ -230,6 +232,7 @@ impl Cluster<'_> {
             let holder = node_name(self.table, id);
             let is_selected = self.selected.contains(&holder);
             let answer = answer.unwrap_or_else(|error| {
+                silent.insert(holder.clone());
                 if is_selected {
                     let entry = unanswered_node(&holder, error.to_string(), None);
                     unanswered.insert(holder.clone(), entry);
@@ -243,7 +246,7 @@ impl Cluster<'_> {
             );
             for (name, copy) in answer.copies {
                 let known = copies.get(&name).map(|(_, known)| known.records);
-                if down.contains(&name) && Some(copy.records) > known {
+                if !live.contains(&name) && Some(copy.records) > known {
                     let entries = copy.ranking.jobs.len()
                         + copy.ranking.launches.len()
                         + copy.ranking.users.len();
@@ -253,24 +256,23 @@ impl Cluster<'_> {
             }
         }
 
-        for name in down {
-            let holder = copies.remove(&name).map(|(holder, copy)| {
-                total.merge(
-                    self.restrict(&name, copy.ranking),
-                    request.order,
-                    CANDIDATES_MAX,
-                );
-                holder
-            });
-            if self.selected.contains(&name) {
-                let entry = unanswered_node(&name, "down".into(), holder);
-                unanswered.insert(name, entry);
-            }
+        for name in down.intersection(&self.selected) {
+            let holder = copies.get(name).map(|(holder, _)| holder.clone());
+            unanswered.insert(name.clone(), unanswered_node(name, "down".into(), holder));
         }
-        total
-            .launches
-            .iter_mut()
-            .for_each(Launch::require_all_nodes);
+        for (name, (_, copy)) in copies {
+            let mut ranking = self.restrict(&name, copy.ranking);
+            if down.contains(&name) {
+                ranking
+                    .launches
+                    .iter_mut()
+                    .for_each(|launch| launch.mark_silent(&name));
+            }
+            total.merge(ranking, request.order, CANDIDATES_MAX);
+        }
+        for launch in &mut total.launches {
+            complete(launch, &silent);
+        }
         total.join();
         total.cut(request.order, request.limit);
         Ok((total, unanswered))
@@ -299,32 +301,25 @@ fn unanswered_node(node: &str, error: String, holder: Option<String>) -> Unanswe
     }
 }
 
-/// Returns the names of the members that no live node has.
-fn down_nodes(table: &Snapshot) -> BTreeSet<String> {
-    let names = |is_wanted_live: bool| -> BTreeSet<String> {
-        let members = table.nodes.iter().filter(|node| !node.record.listen_only);
-        let wanted = members.filter(|node| is_live(node) == is_wanted_live);
-        wanted.map(|node| node.record.name.to_string()).collect()
-    };
-    &names(false) - &names(true)
-}
-
 /// The totals that a node is adding up, by the name of the node on which the jobs ran.
 struct Ledgers {
     request: RankJobs,
+    /// The other live nodes, which answer for themselves.
+    skipped: BTreeSet<String>,
     nodes: BTreeMap<String, (Ledger, usize)>,
 }
 
 impl Ledgers {
     fn add(&mut self, node: &str, record: &Record) {
-        let Some((ledger, count)) = self.nodes.get_mut(node) else {
+        if self.skipped.contains(node) {
             return;
-        };
+        }
+        let (ledger, count) = self.nodes.entry(node.into()).or_default();
         *count += 1;
         match record {
             _ if !self.request.includes(record) => {}
             Record::Summary(summary) => ledger.add(summary),
-            Record::Launch(launch) => ledger.add_launch(launch),
+            Record::Launch(launch) => ledger.add_launch(node, launch),
         }
     }
 
@@ -368,13 +363,12 @@ async fn rank(jobs: Jobs, peer: NodeId, request: RankJobs) -> Result<NodeRanking
     let mut memory = cx.memory.for_request(&identity);
     let name = cx.host.name();
     let from = request.from;
-    let names = down_nodes(&cx.host.table()).into_iter();
+    let mut skipped = names(&cx.host.table(), true);
+    skipped.remove(&name);
     let mut ledgers = Ledgers {
         request,
-        nodes: names
-            .chain([name.clone()])
-            .map(|n| (n, Default::default()))
-            .collect(),
+        skipped,
+        nodes: BTreeMap::new(),
     };
     // A ledger takes the newest summary of a job first.
     for record in jobs.current(|record| matches!(record, Record::Summary(_))) {
@@ -407,11 +401,18 @@ async fn rank(jobs: Jobs, peer: NodeId, request: RankJobs) -> Result<NodeRanking
     }
     // Read last, so that a job which has started meanwhile is not mistaken for one that was lost.
     let launches = jobs.current(|record| matches!(record, Record::Launch(_)));
+    let expects_clients = jobs.queue.expects_clients();
     blocking(move || {
         for record in &launches {
             ledgers.add(&name, record);
         }
-        ledgers.rank(&name)
+        let mut rankings = ledgers.rank(&name);
+        for launch in &mut rankings.own.launches {
+            if expects_clients && launch.nodes.is_empty() {
+                launch.mark_silent("its client");
+            }
+        }
+        rankings
     })
     .await
 }

@@ -24,7 +24,9 @@ pub(crate) enum Record {
 pub fn summary_event(node: &str, time: Timestamp, summary: &Summary) -> JournalEvent {
     let (kind, verb) = match summary.state {
         JobState::Finished | JobState::Failed | JobState::Cancelled => (FINISHED, "ended after"),
-        JobState::Waiting | JobState::Running | JobState::Lost => (CHECKPOINT, "has run for"),
+        JobState::Waiting | JobState::Running | JobState::Unknown | JobState::Lost => {
+            (CHECKPOINT, "has run for")
+        }
     };
     let duration = units::seconds(summary.seconds());
     JournalEvent {
@@ -59,7 +61,7 @@ impl Record {
     }
 
     /// Returns a past record as it counts now; see [`Launch::mark_stored`].
-    pub(crate) fn into_stored(mut self) -> Record {
+    fn into_stored(mut self) -> Record {
         if let Record::Launch(launch) = &mut self {
             launch.mark_stored(peermon_runtime::now());
         }

@@ -17,6 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const ACTIVE_TIME: Duration = Duration::from_mins(10);
 /// Ended jobs that stay in memory, for the time until history has saved them or if it is off.
 const RECENT_MAX: usize = 1024;
+/// History may have lost the events of this long before a crash.
+const UNSAVED_TIME: Duration = Duration::from_mins(1);
 /// The records of `peermon run` that a user can store at once, and then in each second. One takes
 /// 500 bytes, and a job has up to five. Beyond that, jobs still run.
 const LAUNCHES_BURST: f64 = 100_000.0;
@@ -98,6 +100,19 @@ impl Recorder {
         self.store(Record::Launch(launch));
     }
 
+    /// Stores the last records before a restart once more.
+    pub(crate) fn store_again<'a>(&self, saved: impl Iterator<Item = &'a Launch> + Clone) {
+        let last = saved.clone().map(|launch| launch.end).max();
+        let is_recent =
+            |launch: &&Launch| last.is_some_and(|last| last.since(launch.end) < UNSAVED_TIME);
+        for launch in saved
+            .filter(is_recent)
+            .filter(|launch| launch.outcome.is_some())
+        {
+            self.store_launch(launch.clone());
+        }
+    }
+
     /// Returns what each running job used at its last sample, by ID.
     pub(crate) fn usage(&self) -> BTreeMap<String, Usage> {
         let state = self.state.lock();
@@ -123,7 +138,7 @@ impl Recorder {
         let event = record.to_event(&self.cx.host.name(), state.last_event);
         self.cx.emit(event);
 
-        if !matches!(&record, Record::Summary(summary) if summary.state == JobState::Running) {
+        if matches!(&record, Record::Summary(summary) if summary.state != JobState::Running) {
             if state.recent.len() == RECENT_MAX {
                 state.recent.pop_front();
             }
@@ -131,13 +146,12 @@ impl Recorder {
         }
     }
 
-    /// Returns the running and recently ended jobs that `keep` accepts, newest first.
+    /// Returns the summaries of the running and recently ended jobs that `keep` accepts, newest first.
     pub(crate) fn current(&self, keep: impl Fn(&Record) -> bool) -> Vec<Record> {
         let state = self.state.lock();
         let running = state.tracker.running().cloned().map(Record::Summary);
         let recent = state.recent.iter().rev().filter(|record| keep(record));
-        let recent = recent.cloned().map(Record::into_stored);
-        running.filter(&keep).chain(recent).collect()
+        running.filter(&keep).chain(recent.cloned()).collect()
     }
 
     fn handle_batch(&self, points: &[Point]) {

@@ -1,17 +1,18 @@
 //! Gathers the records of one job.
 
 use crate::Jobs;
-use crate::api::{GetJob, JobResponse};
+use crate::api::{GetJob, JobResponse, ListWaiting};
 use crate::record::{self, Record};
 use futures_util::{StreamExt, stream};
 use peermon_api::compare::{Compare, JobExtent, LocateJob};
 use peermon_api::hardware::WORKLOAD_GPU_ERROR;
 use peermon_api::history::{JOB_EVENTS, StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Call, Caller, Error, Route};
-use peermon_job_report::{JobReport, NodeSummary, Records};
+use peermon_job_report::{JobReport, JobState, Launch, Launches, NodeSummary, Records};
 use peermon_model::{NodeId, Snapshot, Timestamp};
-use peermon_runtime::{CLOCK_LEAD_MAX, Reservation, blocking, is_live, now};
+use peermon_runtime::{CLOCK_LEAD_MAX, NodeSelector, Reservation, blocking, is_live, now};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -36,6 +37,8 @@ const GPU_ERROR_DELAY: Duration = Duration::from_secs(30);
 const COMPARED_SECONDS_MIN: f64 = 60.0;
 /// The fewest nodes or GPUs among which one can be the odd one out.
 const COMPARED_MIN: usize = 3;
+/// The silent nodes that a job's record names.
+const SILENT_NAMES_MAX: usize = 4;
 /// Seconds for that comparison.
 const COMPARE_SECONDS: f64 = 10.0;
 
@@ -59,6 +62,13 @@ pub(crate) fn register(jobs: &Jobs) {
     });
 }
 
+/// Returns the names of the members that are live, or of those that are not.
+pub(crate) fn names(table: &Snapshot, are_live: bool) -> BTreeSet<String> {
+    let members = table.nodes.iter().filter(|node| !node.record.listen_only);
+    let wanted = members.filter(|node| is_live(node) == are_live);
+    wanted.map(|node| node.record.name.to_string()).collect()
+}
+
 /// Returns the members that can be asked, starting with this node.
 pub(crate) fn live_nodes(table: &Snapshot) -> Vec<NodeId> {
     let live = table
@@ -75,9 +85,31 @@ pub(crate) fn node_name(table: &Snapshot, id: NodeId) -> String {
         .map_or_else(|| id.short(), |node| node.record.name.to_string())
 }
 
+/// Completes the merged record of a job, given the names of the members that do not answer.
+pub(crate) fn complete(launch: &mut Launch, silent: &BTreeSet<String>) {
+    let names = match launch.nodes.parse::<NodeSelector>() {
+        _ if silent.is_empty() || (launch.nodes.is_empty() && launch.node_count < 2) => None,
+        Ok(nodes) if !launch.nodes.is_empty() => nodes.literal_names().map(|names| &names & silent),
+        // The job has too many nodes to name them.
+        _ => Some(silent.clone()),
+    };
+    let names = Vec::from_iter(names.into_iter().flatten().take(SILENT_NAMES_MAX));
+    launch.complete(&names.join(", "));
+}
+
 async fn serve(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobResponse, Error> {
     let mut response = gather(jobs.clone(), caller.clone(), request).await?;
     let job = &response.job;
+    if job.state == JobState::Waiting {
+        let mut waiting = jobs
+            .cx
+            .call_as(caller, &ListWaiting {})
+            .await?
+            .jobs
+            .into_iter();
+        response.waiting = waiting.find(|other| other.id == job.id && other.user == job.user);
+        return Ok(response);
+    }
     let gpus = job.usage.gpus.unwrap_or(0.0) as usize;
     if gpus > 0 {
         let errors = gpu_errors(&jobs, caller.clone(), job).await;
@@ -159,19 +191,23 @@ async fn gather(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobRespon
     let mut found = Found {
         memory: jobs.cx.memory.for_request(&caller.principal),
         request,
-        records: Records::default(),
+        summaries: Vec::new(),
+        launches: Launches::default(),
+        silent: BTreeSet::new(),
         unanswered: Vec::new(),
         warnings: Vec::new(),
     };
 
     // In this order, a job that ends meanwhile is not mistaken for one that was lost.
+    let own_name = caller.principal.to_string();
     found.read_stored(&jobs, caller).await?;
     found.read_current(&jobs).await?;
 
-    let records = std::mem::take(&mut found.records);
+    let records = found.take_records(&own_name);
     match blocking(|| JobReport::new(records)).await? {
         Some(job) => Ok(JobResponse {
-            job: require_all_nodes(job),
+            job,
+            waiting: None,
             differences: Vec::new(),
             unanswered: found.unanswered,
             warnings: found.warnings,
@@ -180,27 +216,38 @@ async fn gather(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobRespon
     }
 }
 
-fn require_all_nodes(mut job: JobReport) -> JobReport {
-    if let Some(launch) = job
-        .launch
-        .as_mut()
-        .filter(|launch| launch.state == job.state)
-    {
-        launch.require_all_nodes();
-        job.state = launch.state;
-    }
-    job
-}
-
 struct Found {
     request: GetJob,
-    records: Records,
+    summaries: Vec<NodeSummary>,
+    launches: Launches,
+    /// The names of the members that are down or have not answered.
+    silent: BTreeSet<String>,
     unanswered: Vec<UnansweredNode>,
     warnings: Vec<String>,
     memory: Reservation,
 }
 
 impl Found {
+    /// Returns the records. If the user `own_name` has a job with the ID, other users' are left out.
+    fn take_records(&mut self, own_name: &str) -> Records {
+        self.launches.mark_silent(|node| self.silent.contains(node));
+        let mut launches = std::mem::take(&mut self.launches).merged();
+        launches
+            .iter_mut()
+            .for_each(|launch| complete(launch, &self.silent));
+
+        let mut summaries = std::mem::take(&mut self.summaries);
+        if launches.iter().any(|launch| launch.user == own_name) {
+            for other in launches.extract_if(.., |launch| launch.user != own_name) {
+                summaries.retain(|record| record.summary.user != other.user);
+            }
+        }
+        Records {
+            summaries,
+            launches,
+        }
+    }
+
     async fn read_stored(&mut self, jobs: &Jobs, caller: Caller) -> Result<(), Error> {
         let query = StoredEventsQuery {
             kind: JOB_EVENTS.into(),
@@ -238,6 +285,7 @@ impl Found {
 
     async fn read_current(&mut self, jobs: &Jobs) -> Result<(), Error> {
         let table = jobs.cx.host.table();
+        self.silent = &names(&table, false) - &names(&table, true);
         let request = &ReadCurrent {
             id: self.request.id.clone(),
         };
@@ -246,6 +294,7 @@ impl Found {
             .buffer_unordered(CONCURRENT_CALLS_MAX);
         while let Some((id, answer)) = answers.next().await {
             let node = node_name(&table, id);
+            self.silent.extend(answer.is_err().then(|| node.clone()));
             match answer {
                 Ok(records) => {
                     let records = records.into_iter().take(RECORDS_PER_NODE_MAX);
@@ -276,11 +325,11 @@ impl Found {
 
         self.memory.grow(RECORD_BYTES)?;
         match record {
-            Record::Summary(summary) => self.records.summaries.push(NodeSummary {
+            Record::Summary(summary) => self.summaries.push(NodeSummary {
                 node: node.into(),
                 summary,
             }),
-            Record::Launch(launch) => self.records.launches.add(node, &launch),
+            Record::Launch(launch) => self.launches.add(node, &launch),
         }
         Ok(())
     }

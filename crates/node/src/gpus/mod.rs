@@ -1,7 +1,7 @@
 //! The GPUs of the local node: their states, and their assignment to claims.
 //!
-//! A claim or a job only counts GPUs. The node chooses the devices, so no two ever get the same one,
-//! whatever their makers knew.
+//! A claim only counts GPUs. The node chooses the devices, so no two ever get the same one, whatever
+//! their makers knew. The jobs feature grants GPUs to jobs, and the pool shows those as held.
 
 mod measured;
 #[cfg(test)]
@@ -13,6 +13,7 @@ pub use peermon_placement::GpuRequirement;
 use peermon_api::gpus::{
     self as metrics, AssignedGpu, GpuAllocation, GpuHolder, GpuState, GpuStatus, HeldThrough,
 };
+use peermon_api::workloads::LocalJob;
 use peermon_api::{Call, Error, Route};
 use peermon_model::{
     Facts, Instant, NodeId, Sample, Samples, Value, Workload, WorkloadKind, limits,
@@ -46,11 +47,6 @@ pub struct AssignGpus {
     pub required: GpuRequirement,
     /// The claim's owner.
     pub owner: String,
-    /// The ID of the job of `peermon run` that will use the GPUs, or `None` for a claim.
-    pub job: Option<String>,
-    /// The devices that the job already has, which a restarted daemon does not know.
-    #[serde(default)]
-    pub devices: Vec<AssignedGpu>,
     /// The remaining lifetime of the claim.
     pub duration: Duration,
 }
@@ -82,6 +78,8 @@ pub struct GpuPool {
     devices: BTreeMap<u32, Device>,
     /// By author and [`AssignGpus::key`]. Each has a device of its own, which bounds their number.
     leases: BTreeMap<(NodeId, u64), Lease>,
+    /// The jobs that have been granted GPUs.
+    jobs: Vec<LocalJob>,
     /// The jobs that have just released their GPUs, and when. The readings may still name them.
     ended_jobs: BTreeMap<String, Instant>,
     allocations: Option<Allocations>,
@@ -103,7 +101,6 @@ struct Device {
 struct Lease {
     devices: Vec<AssignedGpu>,
     owner: String,
-    job: Option<String>,
     expiry: Instant,
 }
 
@@ -180,6 +177,15 @@ impl GpuPool {
         });
     }
 
+    /// Replaces the jobs of `peermon run`.
+    pub fn handle_jobs(&mut self, now: Instant, jobs: &[LocalJob]) {
+        let with_gpus = jobs.iter().filter(|job| !job.gpus.is_empty());
+        let previous = std::mem::replace(&mut self.jobs, with_gpus.cloned().collect());
+        let has_ended = |old: &LocalJob| self.jobs.iter().all(|job| job.id != old.id);
+        let ended = previous.into_iter().filter(has_ended);
+        self.ended_jobs.extend(ended.map(|job| (job.id, now)));
+    }
+
     /// Assigns GPUs to a claim of `author`. The claim keeps those that it already has.
     ///
     /// # Errors
@@ -193,9 +199,7 @@ impl GpuPool {
     ) -> Result<Vec<AssignedGpu>, Error> {
         let key = (author, request.key);
         let lease = self.leases.get(&key);
-        let mut devices = lease
-            .map_or(&request.devices, |lease| &lease.devices)
-            .clone();
+        let mut devices = lease.map_or_else(Vec::new, |lease| lease.devices.clone());
         devices.truncate(request.required.count as usize);
 
         let missing = GpuRequirement {
@@ -207,15 +211,12 @@ impl GpuPool {
             devices.extend(picked.ok_or_else(|| self.shortage(now, &missing))?);
         }
 
-        let previous = self.leases.remove(&key).filter(|_| devices.is_empty());
-        let ended = previous.and_then(|lease| lease.job);
-        self.ended_jobs.extend(ended.map(|job| (job, now)));
+        self.leases.remove(&key);
         if !devices.is_empty() {
             let longest = Duration::from_secs(limits::CLAIM_SECONDS_MAX);
             let lease = Lease {
                 devices: devices.clone(),
                 owner: clean_name(&request.owner),
-                job: request.job.as_deref().map(clean_name),
                 expiry: now + request.duration.min(longest),
             };
             self.leases.insert(key, lease);
@@ -319,8 +320,12 @@ impl GpuPool {
         let mut holders = Vec::new();
         for lease in self.leases.values() {
             if lease.devices.iter().any(is_same) {
-                let owner = Some(&lease.owner);
-                holders.push(holder(HeldThrough::Claim, owner, lease.job.as_ref()));
+                holders.push(holder(HeldThrough::Claim, Some(&lease.owner), None));
+            }
+        }
+        for job in &self.jobs {
+            if job.gpus.iter().any(is_same) {
+                holders.push(holder(HeldThrough::Claim, Some(&job.user), Some(&job.id)));
             }
         }
         for allocation in self.allocations.iter().flat_map(|all| &all.list) {
@@ -344,8 +349,7 @@ impl GpuPool {
 
     /// Returns what a GPU will offer when its job has ended, or `None` if no job has it.
     fn offer_after_job(&self, gpu: &GpuStatus) -> Option<GpuOffer> {
-        let jobs = self.leases.values().filter(|lease| lease.job.is_some());
-        let mut devices = jobs.flat_map(|lease| &lease.devices);
+        let mut devices = self.jobs.iter().flat_map(|job| &job.gpus);
         let is_granted = devices.any(|device| device.visible_as == gpu.visible_as);
         let is_healthy = matches!(gpu.state, GpuState::Busy | GpuState::Held);
         let memory = gpu.mem_total.filter(|_| is_granted && is_healthy)?;
@@ -354,8 +358,7 @@ impl GpuPool {
     }
 
     fn summary(&self, gpus: &[GpuStatus]) -> GpuSummary {
-        let claims = self.leases.values().filter(|lease| lease.job.is_none());
-        let assigned: usize = claims.map(|lease| lease.devices.len()).sum();
+        let assigned: usize = self.leases.values().map(|lease| lease.devices.len()).sum();
         let mut summary = GpuSummary {
             assigned: assigned as u8,
             ..GpuSummary::default()

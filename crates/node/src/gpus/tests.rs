@@ -42,7 +42,6 @@ fn request(key: u64, count: u32) -> AssignGpus {
         },
         owner: "ada".into(),
         duration: Duration::from_mins(1),
-        ..AssignGpus::default()
     }
 }
 
@@ -108,6 +107,21 @@ fn claims_get_different_gpus_and_keep_them() {
     assert_eq!(assign(&mut pool, &request(1, 0)), Some(vec![]));
     assert_eq!(assign(&mut pool, &request(2, 2)), Some(vec![1, 2]));
     assert_eq!(assign(&mut pool, &request(3, 2)), Some(vec![0, 3]));
+}
+
+#[test]
+fn claim_gets_a_job_s_gpu_only_after_that_job() {
+    let mut pool = idle_pool(2);
+    let job = LocalJob {
+        gpus: vec![pool.list(at(0))[0].to_assigned()],
+        ..LocalJob::default()
+    };
+    pool.handle_jobs(at(0), &[job]);
+    assert_eq!(states(&pool, 0), "held free");
+    assert_eq!(assign(&mut pool, &request(1, 2)), None);
+
+    pool.handle_jobs(at(0), &[]);
+    assert_eq!(assign(&mut pool, &request(1, 2)), Some(vec![0, 1]));
 }
 
 #[test]

@@ -1,7 +1,6 @@
 use super::*;
-use crate::grants::GrantPool;
 use peermon_model::{Extension, NodeEntry, Record, Value, Vitals, vitals};
-use peermon_placement::{GpuOffer, GpuSummary};
+use peermon_placement::{GpuOffer, GpuSummary, GrantTotals, UserGrants};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,38 +12,40 @@ const MEMORY: f64 = 32e9;
 /// A node with 8 CPUs and 2 GPUs, whose jobs use nothing.
 #[derive(Default)]
 struct TestNode {
-    pool: GrantPool,
-    /// The GPUs of each job.
-    gpus: BTreeMap<String, u8>,
+    jobs: Vec<Ticket>,
+    /// The users who have had a job.
+    users: Vec<String>,
     /// The CPUs that other programs use.
     busy: f64,
 }
 
 impl TestNode {
-    fn machine(&self) -> Machine {
-        Machine {
-            cpus: CPUS,
-            memory: MEMORY,
-            gpus: GPUS.into(),
-            available: MEMORY,
-            busy_low: self.busy,
-            busy_high: self.busy,
-        }
-    }
-
     fn start(&mut self, ticket: &Ticket) {
-        let (request, machine) = (ticket.request(), self.machine());
-        let granted = self
-            .pool
-            .grant(NOW, &ticket.id, &ticket.user, request, &machine);
-        assert_eq!(granted, Ok(()), "{ticket:?}");
-        self.gpus.insert(ticket.id.clone(), request.gpus as u8);
-        assert!(self.gpus.values().sum::<u8>() <= GPUS);
+        self.jobs.push(ticket.clone());
+        self.users.push(ticket.user.clone());
+        let held = self.held(None);
+        assert!(f64::from(held.cpus) + self.busy <= CPUS && held.gpus <= GPUS.into());
     }
 
     fn end(&mut self, id: &str) {
-        self.pool.release(NOW, id, &self.machine());
-        self.gpus.remove(id);
+        self.jobs.retain(|job| job.id != id);
+    }
+
+    /// Returns the sums over the jobs of `user`, or over all.
+    fn held(&self, user: Option<&str>) -> UserGrants {
+        let mut sum = UserGrants {
+            user: user.unwrap_or_default().into(),
+            ..UserGrants::default()
+        };
+        for job in self
+            .jobs
+            .iter()
+            .filter(|job| user.is_none_or(|user| job.user == user))
+        {
+            sum.cpus += job.weight().cpus as u32;
+            sum.gpus += job.weight().gpus as u32;
+        }
+        sum
     }
 
     fn entry(&self, number: u8) -> NodeEntry {
@@ -57,7 +58,8 @@ impl TestNode {
         ] {
             record.facts.put(fact, None, Value::Number(value));
         }
-        let granted: u8 = self.gpus.values().sum();
+        let held = self.held(None);
+        let granted = held.gpus as u8;
         let offer = GpuOffer::new("nvidia", "A100", 40 << 30);
         let gpus = GpuSummary {
             free: [(offer.clone(), GPUS - granted)].into(),
@@ -65,8 +67,19 @@ impl TestNode {
             ..GpuSummary::default()
         };
         record.extensions.insert(Extension::GPUS, gpus.encode());
-        let grants = self.pool.summary().map(|s| (Extension::GRANTS, s.encode()));
-        record.extensions.extend(grants);
+        let users = std::collections::BTreeSet::from_iter(&self.users).into_iter();
+        let grants = GrantSummary {
+            totals: GrantTotals {
+                cpus: held.cpus,
+                load: held.cpus + self.busy as u32,
+                other_load: self.busy as u32,
+                ..GrantTotals::default()
+            },
+            users: users.map(|user| self.held(Some(user))).collect(),
+        };
+        if !self.users.is_empty() {
+            record.extensions.insert(Extension::GRANTS, grants.encode());
+        }
 
         let mut row = Vitals::default();
         for (name, value) in [("load.1", self.busy), ("mem.available", MEMORY)] {

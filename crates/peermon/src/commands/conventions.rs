@@ -188,8 +188,8 @@ fn unknown_command<'a>(root: &Command, line: &'a str) -> Option<&'a str> {
 
 #[test]
 fn guides_and_messages_name_only_existing_commands() {
-    // Signed messages start with `peermon` and one of these words.
-    const NOT_COMMANDS: [&str; 2] = ["request", "setting"];
+    // Signed messages start with `peermon` and one of these words. `main` takes the last before clap.
+    const NOT_COMMANDS: [&str; 3] = ["request", "setting", peermon_supervisor::COMMAND];
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let cli = Cli::command();

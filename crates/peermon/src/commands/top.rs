@@ -9,7 +9,7 @@ use peermon_admin::api::Drain;
 use peermon_alerts::api::CreateSilence;
 use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_client::Target;
-use peermon_jobs::api::CancelWaiting;
+use peermon_jobs::api::CancelJobs;
 use peermon_tui::{
     Action, ActionHandler, ColourDepth, Options, REFRESH_INTERVALS, ReportError, Theme,
 };
@@ -154,7 +154,14 @@ fn perform(daemon: &dyn Connection, action: Action) -> Result<String, Error> {
         Action::Undrain(nodes) => Ok(super::drain::remove(&nodes, daemon)?.1),
         Action::CancelJob(id) => {
             let ids = vec![id.clone()];
-            match daemon.call(&CancelWaiting { ids })?.cancelled.is_empty() {
+            match daemon
+                .call(&CancelJobs {
+                    ids,
+                    running: false,
+                })?
+                .cancelled
+                .is_empty()
+            {
                 false => Ok(format!("Cancelled waiting job {id}.")),
                 true => Err(Error::BadRequest(format!(
                     "job {id} is another user's, or no longer waits; see `peermon job {id}`"

@@ -37,7 +37,14 @@ fn unreachable_node_is_replaced_by_the_next() {
 
         env.signal_server(0, Signal::KILL)?;
         check("peermon run -n 2 --", 0, &["node-2", "node-3"])?;
-        check("peermon run -n 3 --", 1, &["node-2", "node-3"])?;
+        check("peermon run -n 3 --", 1, &[])?;
+        check("peermon run -n 3 --no-job --", 1, &["node-2", "node-3"])?;
+        check("peermon run -n 4 --", 1, &[])?;
+        check(
+            "peermon run -n 4 --label role --allow-fewer --",
+            0,
+            &["node-3"],
+        )?;
         check("peermon run -w node-1 --", 255, &[])?;
         check("peermon ssh --where me --", 255, &[])?;
 

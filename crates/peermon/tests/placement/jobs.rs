@@ -20,19 +20,24 @@ open(f'result-{seed}.txt', 'w')
 ";
 
 /// Runs a script in the directory `work`, and returns its output.
-fn shell(env: &SshEnv, script: &str) -> Result<String> {
+pub(super) fn shell(env: &SshEnv, script: &str) -> Result<String> {
     let directory = env.path("work");
     fs::create_dir_all(&directory)?;
     env.run(&["bash", "-ec", &format!("cd {directory}\n{script}")])
 }
 
 /// Returns a command that runs until the file `name` exists.
-fn until(name: &str) -> String {
+pub(super) fn until(name: &str) -> String {
     format!("'until test -e {name}; do sleep 0.1; done'")
 }
 
 /// Waits until the last node lists the job `name` in this state, with a detail that starts so.
-fn await_job(cluster: &Cluster, name: &str, state: JobState, detail: &str) -> Result<JobTotals> {
+pub(super) fn await_job(
+    cluster: &Cluster,
+    name: &str,
+    state: JobState,
+    detail: &str,
+) -> Result<JobTotals> {
     let mut found = None;
     wait_for(&format!("job {name} to be {state:?}"), TIMEOUT, || {
         let list = cluster.daemons[2].client().call(&ListJobs::default());
@@ -170,7 +175,12 @@ fn every_job_has_its_true_outcome() {
         )?;
         await_job(cluster, "orphan", JobState::Running, "")?;
         cluster.daemons[0].stop()?;
-        await_job(cluster, "orphan", JobState::Lost, "unknown")?;
+        await_job(
+            cluster,
+            "orphan",
+            JobState::Unknown,
+            "no answer from node-1",
+        )?;
         fs::write(env.path("work/end"), "")?;
         cluster.daemons[0].restart()?;
         await_job(cluster, "orphan", JobState::Finished, "exit 0").map(drop)

@@ -3,15 +3,18 @@
 
 mod fallback;
 mod gpus;
+mod job_faults;
+mod job_sweep;
 mod jobs;
 mod ssh_env;
+mod surroundings;
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{BestNode, BestQuery, ConnectionExt, ListClaims};
 use peermon_testbed::{
     Cluster, DaemonSpec, Family, find_program, report, require_program, skip, wait_for, within,
 };
-use ssh_env::{BINARY, SshEnv};
+use ssh_env::{BINARY, OpenSsh, SshEnv};
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -35,7 +38,18 @@ const SSH: &[(&str, &str)] = &[
 
 /// Runs `body` on a three-node cluster with SSH servers. `node-3` has the label `role=train`.
 fn with_cluster(programs: &[(&str, &str)], body: impl FnOnce(&SshEnv, &mut Cluster) -> Result<()>) {
-    if !installed(SSH) || !installed(programs) {
+    with_openssh(OpenSsh::Installed, programs, |env, cluster| {
+        body(env, cluster)
+    });
+}
+
+/// Like [`with_cluster`], with this version of ssh.
+fn with_openssh(
+    version: OpenSsh,
+    programs: &[(&str, &str)],
+    body: impl FnOnce(&mut SshEnv, &mut Cluster) -> Result<()>,
+) {
+    if !installed(SSH) || !installed(programs) || !version.is_available_or_skip() {
         return;
     }
 
@@ -54,8 +68,8 @@ fn with_cluster(programs: &[(&str, &str)], body: impl FnOnce(&SshEnv, &mut Clust
     Cluster::test(setup, |cluster| {
         wait_for("convergence", TIMEOUT, || cluster.check_converged())?;
         wait_until_eligible(cluster)?;
-        let env = SshEnv::start(cluster)?;
-        body(&env, cluster)
+        let mut env = SshEnv::start_with(cluster, version, BINARY.as_ref())?;
+        body(&mut env, cluster)
     });
 }
 

@@ -21,6 +21,37 @@ const PLACEMENT_GUIDE: &str = concat!(
     "/../../docs/guides/placement.md"
 );
 
+/// The programs that `make deps` has unpacked.
+const CURRENT_OPENSSH: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/openssh/bin");
+/// The accounts besides root, by user ID. The daemons know them only by that.
+pub(crate) const USERS: [u32; 2] = [61001, 61002];
+
+/// The version of ssh and sshd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OpenSsh {
+    /// That of the system.
+    Installed,
+    /// That of Debian unstable, which has other messages, and blocks an address after failed logins.
+    Current,
+}
+
+impl OpenSsh {
+    pub(crate) fn is_available_or_skip(self) -> bool {
+        let is_available = self.program("sshd").is_ok_and(|path| path.exists());
+        if !is_available {
+            peermon_testbed::skip("this OpenSSH is missing; run `make deps`");
+        }
+        is_available
+    }
+
+    fn program(self, name: &str) -> Result<PathBuf> {
+        match self {
+            OpenSsh::Installed => find_program(name),
+            OpenSsh::Current => Ok(Path::new(CURRENT_OPENSSH).join(name)),
+        }
+    }
+}
+
 /// Time limit per command; generous enough for a heavily loaded machine.
 const TIMEOUT_SECONDS: &str = "60";
 
@@ -28,20 +59,34 @@ const TIMEOUT_SECONDS: &str = "60";
 pub(crate) struct SshEnv {
     directory: PathBuf,
     socket: PathBuf,
-    first_host: Host,
+    version: OpenSsh,
+    binary: PathBuf,
+    /// With their names.
+    hosts: Vec<(Host, String)>,
     servers: Vec<Process>,
 }
 
 impl SshEnv {
     /// Generates keys and starts an SSH server on every host.
     pub(crate) fn start(cluster: &Cluster) -> Result<SshEnv> {
+        SshEnv::start_with(cluster, OpenSsh::Installed, BINARY.as_ref())
+    }
+
+    /// Like [`SshEnv::start`], with this version of ssh and this executable of peermon.
+    pub(crate) fn start_with(cluster: &Cluster, version: OpenSsh, binary: &Path) -> Result<SshEnv> {
         let directory = cluster.directory.path().join("ssh");
         fs::create_dir(&directory).context("creating a directory")?;
         let hosts = cluster.testbed.hosts();
         let mut env = SshEnv {
             directory,
             socket: cluster.daemons[0].socket(),
-            first_host: hosts[0].clone(),
+            version,
+            binary: binary.into(),
+            hosts: hosts
+                .iter()
+                .cloned()
+                .zip(cluster.daemons.iter().map(|d| d.name().into()))
+                .collect(),
             servers: Vec::new(),
         };
 
@@ -61,9 +106,13 @@ impl SshEnv {
         }
         env.write("known", &known_hosts)?;
         env.write("hosts", &etc_hosts)?;
-        fs::copy("/etc/passwd", env.path("passwd")).context("copying /etc/passwd")?;
+        env.add_users()?;
 
         let mut config = documented_ssh_config()?;
+        config += &format!(
+            "Match !localuser root\n    IdentityFile {}\n",
+            env.path("shared-login")
+        );
         config += &format!(
             "Host *\n    IdentityFile {0}/login\n    UserKnownHostsFile {0}/known\n    \
                  GlobalKnownHostsFile /dev/null\n    StrictHostKeyChecking yes\n    LogLevel \
@@ -73,10 +122,38 @@ impl SshEnv {
         env.write("config", &config)?;
 
         env.install_programs()?;
-        for (host, daemon) in hosts.iter().zip(&cluster.daemons) {
-            env.start_sshd(host, daemon.name())?;
+        for index in 0..env.hosts.len() {
+            let server = env.start_sshd(index)?;
+            env.servers.push(server);
         }
         Ok(env)
+    }
+
+    /// Stops the SSH server of the host with this index. Its sessions go on.
+    pub(crate) fn stop_server(&mut self, index: usize) {
+        self.servers[index].stop();
+    }
+
+    pub(crate) fn restart_server(&mut self, index: usize) -> Result<()> {
+        self.stop_server(index);
+        self.servers[index] = self.start_sshd(index)?;
+        Ok(())
+    }
+
+    /// Runs a script in the mount namespace of the logins to the host with this index.
+    pub(crate) fn on_server(&self, index: usize, script: &str) -> Result<()> {
+        let target = self.servers[index].id().to_string();
+        let mut enter = Command::new("nsenter");
+        let status = enter
+            .args(["-m", "-t", &target, "sh", "-ec", script])
+            .status()?;
+        ensure!(status.success(), "{script}");
+        Ok(())
+    }
+
+    /// Puts settings for all hosts before those of ssh's configuration.
+    pub(crate) fn configure(&self, settings: &str) -> Result<()> {
+        self.write("config", &format!("{settings}\n{}", self.read("config")?))
     }
 
     /// Sends a signal to the SSH server of the host with this index.
@@ -100,11 +177,16 @@ impl SshEnv {
 
     /// Builds a command that runs on the first host and uses that host's daemon.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
+        self.command_on(0, args)
+    }
+
+    /// Like [`SshEnv::command`], on the host with this index. It still uses the first daemon.
+    pub(crate) fn command_on(&self, index: usize, args: &[&str]) -> Command {
         let path = format!(
             "{}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             self.path("bin")
         );
-        let mut command = self.host_command(&self.first_host, "node-1");
+        let mut command = self.host_command(index);
         // `env` resolves the program with the new PATH.
         command
             .arg("/usr/bin/env")
@@ -121,8 +203,9 @@ impl SshEnv {
         command
     }
 
-    /// Builds a command prefix that runs on `host` with a private host name, `/etc/hosts` and `/etc/passwd`.
-    fn host_command(&self, host: &Host, name: &str) -> Command {
+    /// Builds a command prefix that runs on a host with a private host name, `/etc/hosts` and `/etc/passwd`.
+    fn host_command(&self, index: usize) -> Command {
+        let (host, name) = &self.hosts[index];
         let mut command = host.command("/usr/bin/unshare");
         let script = format!(
             "hostname {name} && mount --bind {} /etc/hosts && mount --bind {} /etc/passwd && exec \"$@\"",
@@ -153,12 +236,25 @@ impl SshEnv {
         Ok(stdout.into_owned())
     }
 
-    fn read(&self, name: &str) -> Result<String> {
+    pub(crate) fn read(&self, name: &str) -> Result<String> {
         fs::read_to_string(self.path(name)).with_context(|| format!("reading {name}"))
     }
 
     fn write(&self, name: &str, text: &str) -> Result<()> {
         fs::write(self.path(name), text).with_context(|| format!("writing {name}"))
+    }
+
+    /// Adds [`USERS`]. They share a copy of the key, which ssh accepts because they do not own it.
+    fn add_users(&self) -> Result<()> {
+        self.write("shared-login", &self.read("login")?)?;
+        let mut accounts = fs::read_to_string("/etc/passwd").context("reading /etc/passwd")?;
+        for user in USERS {
+            let home = self.path(&user.to_string());
+            fs::create_dir(&home)?;
+            std::os::unix::fs::chown(&home, Some(user), Some(user))?;
+            accounts += &format!("user{user}:*:{user}:{user}::{home}:/bin/sh\n");
+        }
+        self.write("passwd", &accounts)
     }
 
     fn generate_key(&self, name: &str) -> Result<()> {
@@ -190,14 +286,14 @@ impl SshEnv {
         fs::create_dir(&bin).context("creating a directory")?;
         let ssh = format!(
             "#!/bin/sh\nexec {} -F {} \"$@\"\n",
-            find_program("ssh")?.display(),
+            self.version.program("ssh")?.display(),
             self.path("config")
         );
         self.write("bin/ssh", &ssh)?;
         fs::set_permissions(bin.join("ssh"), fs::Permissions::from_mode(0o755))
             .context("making ssh executable")?;
         for name in ["peermon", "smarterssh", "autompigen"] {
-            symlink(BINARY, bin.join(name)).context("linking")?;
+            symlink(&self.binary, bin.join(name)).context("linking")?;
         }
 
         fs::create_dir_all(self.directory.join("clustershell/groups.conf.d"))
@@ -215,32 +311,37 @@ impl SshEnv {
         Ok(())
     }
 
-    /// Starts sshd on `host` and waits until it listens.
+    /// Starts sshd on a host and waits until it listens.
     ///
     /// `SHLVL=1` stops bash from reading `.bashrc`, which can print errors during concurrent logins
     /// to the shared home directory.
-    fn start_sshd(&mut self, host: &Host, name: &str) -> Result<()> {
-        let config = format!(
+    fn start_sshd(&self, index: usize) -> Result<Process> {
+        let (host, name) = &self.hosts[index];
+        let mut config = format!(
             "ListenAddress {}\nHostKey {}\nAuthorizedKeysFile {}\nStrictModes no\nUsePAM \
              no\nPidFile none\nPermitRootLogin yes\nPasswordAuthentication no\nSetEnv SHLVL=1\n",
             host.address(),
             self.path(name),
             self.path("login.pub")
         );
+        if self.version == OpenSsh::Current {
+            config += &format!("SshdSessionPath {CURRENT_OPENSSH}/sshd-session\n");
+            config += &format!("SshdAuthPath {CURRENT_OPENSSH}/sshd-auth\n");
+        }
         let file = format!("{name}.sshd");
         self.write(&file, &config)?;
 
         let log =
             fs::File::create(self.path(&format!("{name}.log"))).context("creating the log")?;
-        let mut command = self.host_command(host, name);
+        let mut command = self.host_command(index);
         command
-            .arg(find_program("sshd")?)
+            .arg(self.version.program("sshd")?)
             .args(["-D", "-e", "-f", &self.path(&file)]);
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
-        self.servers.push(Process::spawn(&mut command)?);
+        let server = Process::spawn(&mut command)?;
 
         wait_for("the ssh server", Duration::from_secs(60), || {
             let log = self
@@ -252,7 +353,7 @@ impl SshEnv {
                 Err(log)
             }
         })?;
-        Ok(())
+        Ok(server)
     }
 }
 

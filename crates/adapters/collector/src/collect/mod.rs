@@ -103,8 +103,8 @@ pub struct Setup {
     pub system_window: Duration,
     /// Whether to open hardware performance counters.
     pub hardware_counters: bool,
-    /// The node's name, or empty if it has none.
-    pub node: String,
+    /// The jobs of `peermon run` to measure.
+    pub jobs: workloads::LocalJobs,
     /// The node's hardware faults.
     pub faults: Faults,
     pub(crate) gpus: gpu::GpuFacts,
@@ -123,7 +123,7 @@ impl Setup {
             processes: ProcessPrivacy::default(),
             system_window: SYSTEM_WINDOW_MAX,
             hardware_counters: false,
-            node: String::new(),
+            jobs: workloads::LocalJobs::default(),
             faults: Faults::default(),
             gpus: gpu::GpuFacts::default(),
             workloads: workloads::WorkloadExchange::default(),

@@ -62,7 +62,7 @@ impl Runner {
             .with_processes(config.processes)
             .with_system_window(config.system_window.unwrap_or(SYSTEM_WINDOW_MAX));
         setup.hardware_counters = config.hardware_counters;
-        setup.node = config.node;
+        setup.jobs = config.jobs;
         setup.faults = config.faults;
 
         let options = Options {

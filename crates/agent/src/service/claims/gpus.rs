@@ -81,7 +81,7 @@ impl Claims {
     }
 
     /// Asks a claim's node for its GPUs, and lists them in `claim`. A renewed claim keeps its devices,
-    /// and a new one takes its job and further requirements from `template`.
+    /// and a new one takes its further requirements from `template`.
     pub(super) async fn assign_gpus(
         &self,
         claim: &mut ClaimView,

@@ -9,7 +9,7 @@
 //! 5. [`merge`] turns all recordings of a series into one series.
 //!
 //! A stage imports only later stages, the shared state in [`context`], and [`types`].
-//! `docs/reference/glossary.md` defines the terms.
+//! `dev/docs/terms.md` defines the terms.
 
 mod assign;
 pub(crate) mod context;

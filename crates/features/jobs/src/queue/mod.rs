@@ -2,32 +2,48 @@
 //!
 //! The daemon has no job's command, and starts nothing. It makes a plan with
 //! [`peermon_node::turns`], asks the chosen nodes for their grants, and tells the job's client.
+//!
+//! | Module | Holds |
+//! | --- | --- |
+//! | [`waiting`] | The jobs whose clients ask for their turn now |
+//! | [`submissions`] | The saved record of every job, which [`book`] keeps |
+//! | [`logins`] | The nodes on which a user's jobs fail to start |
+//! | [`peers`] | The first jobs of the other daemons |
 
+mod book;
+mod logins;
 mod metrics;
 mod overview;
 mod peers;
+mod submissions;
 mod waiting;
 
-use crate::api::{PartStep, SubmitJob, Turn, TurnState};
+use crate::api::{JobScope, SubmitJob, Turn, TurnState};
 use crate::grants::{RequestGrant, UpdatePart};
-use crate::launch::{check, to_launch};
+use crate::journal::{Journal, Survive};
+use crate::launch::{check, key, to_launch};
 use crate::recorder::Recorder;
 use futures_util::future::join_all;
+use logins::{Attempt, Logins};
 use parking_lot::Mutex;
-use peermon_api::{BestResponse, Caller, Error};
-use peermon_job_report::{JobOutcome, Launch};
+use peermon_api::{BestResponse, Caller, Error, ExcludedNode};
+use peermon_job_report::JobOutcome;
 use peermon_model::{Extension, Instant, NodeId, Resources, Snapshot};
-use peermon_node::turns::{Decision, Planner, Ticket};
+use peermon_node::turns::{self, Decision, Planner, Ticket};
 use peermon_placement::GrantTotals;
 use peermon_runtime::{Context, blocking, now};
+use peermon_supervisor::ProcessId;
 use peers::{Peers, ReadWaiting};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use submissions::{Refusal, Submission, Submissions};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 use waiting::Waiting;
 
+/// The journal in the state directory.
+const FILE: &str = "job-queue.jsonl";
 /// The longest time between plans, which is how soon one notices a change in the vitals.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest, which limits the cost of a burst of submissions.
@@ -64,6 +80,8 @@ impl Pending {
 #[derive(Default)]
 struct State {
     waiting: Waiting,
+    submissions: Submissions,
+    logins: Logins,
     pending: Vec<Pending>,
     /// The nodes that plans leave out, and until when.
     avoided: BTreeMap<NodeId, Instant>,
@@ -80,19 +98,31 @@ struct State {
 pub(crate) struct Queue {
     cx: Context,
     recorder: Recorder,
+    journal: Journal,
     started: Instant,
+    /// Whether jobs may have waited here that are not in the journal, because there was none.
+    is_new: bool,
     state: Arc<Mutex<State>>,
     has_changed: Arc<Notify>,
+    has_open_jobs: Arc<Notify>,
 }
 
 impl Queue {
     pub(crate) fn start(cx: &Context, recorder: &Recorder) -> Queue {
+        let (journal, saved) = Journal::open(cx, FILE, Submission::key);
+        recorder.store_again(saved.iter().flatten().map(|job| &job.launch));
         let queue = Queue {
             cx: cx.clone(),
             recorder: recorder.clone(),
+            journal,
             started: cx.host.now(),
-            state: Arc::default(),
+            is_new: saved.is_none(),
+            state: Arc::new(Mutex::new(State {
+                submissions: Submissions::new(cx.host.now(), saved.unwrap_or_default()),
+                ..State::default()
+            })),
             has_changed: Arc::default(),
+            has_open_jobs: Arc::default(),
         };
         cx.router.call(&queue, Queue::submit);
         cx.router
@@ -110,53 +140,8 @@ impl Queue {
             });
         overview::register(&queue);
         cx.supervise("waiting jobs", &queue, Queue::run);
+        cx.supervise("job clients", &queue, Queue::follow_clients);
         queue
-    }
-
-    /// Returns the records of the jobs that wait here.
-    pub(crate) fn current(&self) -> Vec<Launch> {
-        let state = self.state.lock();
-        let waiting = state.waiting.tickets().filter(|ticket| ticket.waits);
-        waiting.map(to_launch).collect()
-    }
-
-    pub(crate) fn is_cancelled(&self, id: &str) -> bool {
-        self.state.lock().waiting.is_cancelled(id)
-    }
-
-    /// Notes that a job has ended, which the table does not show yet.
-    pub(crate) fn expect_room(&self) {
-        self.state.lock().unsettled_until = self.cx.host.now() + SETTLE_TIME;
-    }
-
-    /// Removes a job that has started, or that its client has given up.
-    pub(crate) fn leave(&self, launch: &Launch) {
-        let mut state = self.state.lock();
-        let ticket = state.waiting.ticket(&launch.id);
-        let Some(ticket) = ticket.filter(|t| t.user == launch.user).cloned() else {
-            return;
-        };
-        let ended = Error::Conflict("the job is no longer waiting".into());
-        let offer = state.waiting.remove(&launch.id, Err(ended));
-        if let Some(turn) = offer.filter(|_| launch.outcome.is_some()) {
-            self.withdraw(&ticket, &turn.nodes);
-        }
-        self.has_changed.notify_one();
-    }
-
-    /// Cancels a job if it waits here, and belongs to `user` if that is given.
-    fn cancel(&self, id: &str, user: Option<&str>) -> bool {
-        let mut state = self.state.lock();
-        let ticket = state.waiting.ticket(id).cloned();
-        let Some(ticket) = ticket.filter(|t| user.is_none_or(|user| t.user == user)) else {
-            return false;
-        };
-        if let Some(turn) = state.waiting.cancel(id) {
-            self.withdraw(&ticket, &turn.nodes);
-        }
-        self.record_end(&ticket, JobOutcome::cancelled());
-        self.has_changed.notify_one();
-        true
     }
 
     async fn submit(self, caller: Caller, request: SubmitJob) -> Result<Turn, Error> {
@@ -170,30 +155,54 @@ impl Queue {
             submitted: request.submitted.map_or_else(now, |time| time.min(now())),
             query: request.query,
             waits: request.wait,
+            needs_all: request.needs_all,
+            is_supervised: request.scope.is_some(),
+            avoided: Vec::new(),
         };
         if ticket.waits {
             ticket.query.cpus = ticket.query.cpus.max(Some(1));
         }
-        check(&to_launch(&ticket))?;
+        let launch = to_launch(&ticket, now());
+        check(&launch)?;
         check_size(&ticket)?;
+        check_scope(request.scope.as_ref())?;
+        if ticket.waits
+            && request.submitted.is_none()
+            && let Some(turn) = self.refuse_impossible(&ticket).await?
+        {
+            return Ok(turn);
+        }
 
         let (reply, answer) = oneshot::channel();
-        {
+        let is_changed = {
             let now = self.cx.host.now();
             let mut state = self.state.lock();
-            if state.waiting.is_cancelled(&ticket.id) {
-                let state = TurnState::Cancelled;
-                return Ok(Turn {
-                    state,
-                    ..Turn::default()
-                });
+            match state.submissions.check(&launch) {
+                Ok(()) => {}
+                Err(Refusal::Cancelled) => return Ok(turn(TurnState::Cancelled)),
+                Err(Refusal::Ended) => return Err(ended()),
             }
             if request.submitted.is_some() && state.resume_at == Instant::ZERO {
                 state.resume_at = now.min(self.started + RESUME_TIME) + RESUME_TIME;
             }
-            if state.waiting.handle_call(now, ticket, hold, reply)? {
+            if state
+                .waiting
+                .handle_call(now, ticket, request.scope, hold, reply)?
+            {
                 self.has_changed.notify_one();
             }
+            if request.wait {
+                let client = request.client.filter(ProcessId::is_local);
+                state.submissions.handle_wait(now, &launch, client);
+            }
+            self.save_changes(&mut state)
+        };
+        // A job that is already waiting goes on if the disk is full.
+        if is_changed
+            && let Err(error) = self.journal.save(Survive::Crash).await
+            && request.submitted.is_none()
+        {
+            return Err(error);
         }
         let replaced = |_| {
             Err(Error::Unavailable(
@@ -201,6 +210,19 @@ impl Queue {
             ))
         };
         answer.await.unwrap_or_else(replaced)
+    }
+
+    /// Returns the answer to a job that too few nodes could ever take.
+    async fn refuse_impossible(&self, ticket: &Ticket) -> Result<Option<Turn>, Error> {
+        let table = self.cx.host.table();
+        let now = self.cx.host.now();
+        let query = ticket.query.clone();
+        let lacking = blocking(move || turns::impossible(&table, &query, now)).await??;
+        Ok(lacking.map(|left_out| {
+            let mut turn = turn(TurnState::NoRoom);
+            turn.nodes.left_out = left_out;
+            turn
+        }))
     }
 
     async fn run(self) {
@@ -248,28 +270,46 @@ impl Queue {
             }
         }
 
-        let waiting = self.state.lock().waiting.handle_plan(reviewed);
-        for ticket in waiting {
-            self.recorder.store_launch(to_launch(&ticket));
+        let mut state = self.state.lock();
+        for ticket in state.waiting.handle_plan(reviewed) {
+            let mut launch = to_launch(&ticket, now());
+            if let Some(saved) = state.submissions.launch(&key(&launch)) {
+                launch.setbacks.clone_from(&saved.setbacks);
+            }
+            self.recorder.store_launch(launch);
         }
     }
 
     /// Handles the clients that have gone, advertises the first jobs, and returns those that can start.
     fn review(&self, now: Instant) -> Vec<Ticket> {
-        let mut state = self.state.lock();
+        let table = self.cx.host.table();
+        let state = &mut *self.state.lock();
+        state.logins.expire(now);
+        state.waiting.avoid(|user, scope| {
+            let describe = |(id, reason): (NodeId, &str)| ExcludedNode {
+                name: crate::report::node_name(&table, id),
+                id: id.to_string(),
+                reason: format!("a job could not start there: {reason}"),
+            };
+            state
+                .logins
+                .avoided(now, user, scope)
+                .into_iter()
+                .map(describe)
+                .collect()
+        });
         let review = state.waiting.review(now);
         for (ticket, turn) in &review.lapsed {
             tracing::debug!(job = ticket.id, "the client has not taken its grants");
-            self.withdraw(ticket, &turn.nodes);
-        }
-        for ticket in review.lost.iter().filter(|ticket| ticket.waits) {
-            let reason = "its client was killed or suspended while it waited";
-            self.record_end(ticket, JobOutcome::unknown(reason));
+            self.withdraw(&mut state.logins, ticket, &turn.nodes);
         }
 
         state.first = review.first;
-        let has_jobs = state.waiting.tickets().any(|ticket| ticket.waits);
-        let ids = state.first.iter().flat_map(|ticket| ticket.id.bytes());
+        let has_jobs = state.submissions.has_waiting();
+        let ids = state.first.iter().flat_map(|ticket| {
+            let avoided = ticket.avoided.iter().flat_map(|node| node.id.bytes());
+            ticket.id.bytes().chain(avoided)
+        });
         let version = ids.fold(0u64, |sum, byte| sum.wrapping_mul(131) ^ u64::from(byte));
         let version = has_jobs.then(|| version.to_le_bytes().to_vec());
         self.cx.host.advertise(Extension::WAITING, version);
@@ -303,21 +343,30 @@ impl Queue {
 
     fn act(&self, ticket: Ticket, decision: Decision) {
         let now = self.cx.host.now();
-        let mut state = self.state.lock();
+        let state = &mut *self.state.lock();
         let Some(arrived) = state.waiting.arrival(&ticket.id) else {
             return;
         };
         // The room may only be missing from the table.
         let is_unsettled = now < state.unsettled_until || !state.pending.is_empty();
         let may_retry = is_unsettled && now < arrived + SETTLE_TIME;
+        let scope = state.waiting.scope(&ticket.id).cloned();
+        let has_room = |node| {
+            let mut scope = scope.iter();
+            scope.all(|scope| state.logins.has_room(now, attempt(&ticket, node), scope))
+        };
 
         match decision {
             Decision::Wait(_) => {}
             Decision::NoRoom(_) if may_retry => {}
             Decision::Start(found) if found.best.len() < ticket.query.n && may_retry => {}
             Decision::Start(_) if now < state.resume_at => {}
+            Decision::Start(found) if !node_ids(&found).all(has_room) => {}
             Decision::Start(found) => {
                 if state.waiting.begin_asking(&ticket.id) {
+                    for node in node_ids(&found).filter(|_| scope.is_some()) {
+                        state.logins.handle_start(now, attempt(&ticket, node));
+                    }
                     state.pending.extend(node_ids(&found).map(|node| Pending {
                         job: ticket.id.clone(),
                         user: ticket.user.clone(),
@@ -327,6 +376,11 @@ impl Queue {
                     }));
                     self.cx.spawn(self.clone().ask(ticket, found));
                 }
+            }
+            // The user may have removed the cause, and would not wait for the node's next chance.
+            Decision::NoRoom(_) if !ticket.avoided.is_empty() => {
+                state.waiting.insist(&ticket.id);
+                self.has_changed.notify_one();
             }
             Decision::NoRoom(nodes) => {
                 let turn = Turn {
@@ -386,32 +440,50 @@ impl Queue {
         let is_granted = turn.is_some();
         if !state.waiting.end_asking(now, &ticket.id, turn) || !is_granted {
             state.pending.retain(|grant| grant.job != ticket.id);
-            self.withdraw(&ticket, &found);
+            self.withdraw(&mut state.logins, &ticket, &found);
         }
         self.has_changed.notify_one();
     }
 
     /// Returns the offers that a job will not take. A node that misses this lets its offer lapse.
-    fn withdraw(&self, ticket: &Ticket, nodes: &BestResponse) {
-        let update = UpdatePart {
-            launch: Launch {
-                outcome: Some(JobOutcome::moved()),
-                ..to_launch(ticket)
-            },
-            step: PartStep::End,
-            pid: None,
-        };
+    fn withdraw(&self, logins: &mut Logins, ticket: &Ticket, nodes: &BestResponse) {
+        node_ids(nodes).for_each(|node| logins.handle_end(attempt(ticket, node)));
+        let update = UpdatePart::end(to_launch(ticket, now()), JobOutcome::moved());
         let nodes = node_ids(nodes).collect();
         let cx = self.cx.clone();
         self.cx
             .spawn(async move { drop(cx.fan_out(nodes, &update).await) });
     }
+}
 
-    fn record_end(&self, ticket: &Ticket, outcome: JobOutcome) {
-        let mut launch = to_launch(ticket);
-        launch.finish(now(), outcome);
-        self.recorder.store_launch(launch);
+fn attempt(ticket: &Ticket, node: NodeId) -> Attempt<'_> {
+    Attempt {
+        user: &ticket.user,
+        job: &ticket.id,
+        node,
     }
+}
+
+fn turn(state: TurnState) -> Turn {
+    Turn {
+        state,
+        ..Turn::default()
+    }
+}
+
+fn ended() -> Error {
+    Error::Conflict("the job has already ended; see `peermon job list`".into())
+}
+
+/// The size of each text of a [`JobScope`].
+const SCOPE_BYTES_MAX: usize = 64;
+
+pub(crate) fn check_scope(scope: Option<&JobScope>) -> Result<(), Error> {
+    let is_short = |scope: &JobScope| scope.login.len().max(scope.place.len()) <= SCOPE_BYTES_MAX;
+    let message = "the texts of `scope` must be at most 64 bytes long";
+    scope
+        .is_none_or(is_short)
+        .ok_or_else(|| Error::BadRequest(message.into()))
 }
 
 /// The size of a job's query as JSON, which leaves room for the names of 2,000 nodes.

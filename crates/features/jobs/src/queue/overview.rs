@@ -1,40 +1,24 @@
-//! Lists and cancels the waiting jobs of the whole cluster.
+//! Lists the waiting jobs of the whole cluster.
 
 use super::Queue;
 use super::peers::{self, ReadWaiting};
-use crate::api::{CancelWaiting, CancelledJobs, JobShare, ListWaiting, WaitingJob, WaitingList};
+use crate::api::{JobShare, ListWaiting, WaitingJob, WaitingList};
 use crate::launch::to_launch;
 use crate::report::node_name;
 use futures_util::future::join_all;
-use peermon_api::{Call, Caller, Error, Role, Route};
-use peermon_model::{NodeId, Snapshot};
-use peermon_node::turns::{self, Shares, Ticket};
+use peermon_api::{Caller, Error};
+use peermon_model::{Instant, NodeId, Snapshot};
+use peermon_node::turns::{self, Obstacles, Shares, Ticket};
 use peermon_runtime::blocking;
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// Cancels jobs that wait at a daemon, and returns their IDs.
-#[derive(Serialize, Deserialize)]
-struct CancelHere {
-    ids: BTreeSet<String>,
-    /// The only user whose jobs may be cancelled, or `None` for an administrator.
-    user: Option<String>,
-}
-
-impl Call for CancelHere {
-    type Response = Vec<String>;
-    const ROUTE: Route = Route::peer("jobs/cancel");
-}
+/// The different requests whose obstacles one list names. Each takes two rankings of all nodes.
+const EXPLAINED_MAX: usize = 64;
+/// The obstacles of one job.
+const OBSTACLES_MAX: usize = 8;
 
 pub(super) fn register(queue: &Queue) {
-    let router = &queue.cx.router;
-    router.call(queue, list);
-    router.call(queue, cancel);
-    router.peer_call(queue, |queue, _, request: CancelHere| async move {
-        let user = request.user.as_deref();
-        let ids = request.ids.into_iter();
-        Ok(ids.filter(|id| queue.cancel(id, user)).collect())
-    });
+    queue.cx.router.call(queue, list);
 }
 
 /// Returns this node, and the others at which jobs wait.
@@ -57,12 +41,12 @@ async fn list(queue: Queue, _: Caller, _: ListWaiting) -> Result<WaitingList, Er
         }
     }
 
+    let now = cx.host.now();
     blocking(move || {
         let shares = Shares::new(&table);
         let users = user_shares(&shares, &tickets);
-        let order = turns::order(shares, &tickets).into_iter();
         WaitingList {
-            jobs: order.zip(1..).map(to_waiting_job).collect(),
+            jobs: describe(&table, &turns::order(shares, &tickets), now),
             users,
             unanswered,
         }
@@ -70,22 +54,67 @@ async fn list(queue: Queue, _: Caller, _: ListWaiting) -> Result<WaitingList, Er
     .await
 }
 
-fn to_waiting_job((ticket, place): (&Ticket, u32)) -> WaitingJob {
-    let launch = to_launch(ticket);
-    let nodes = match ticket.query.n {
+fn describe(table: &Snapshot, order: &[&Ticket], now: Instant) -> Vec<WaitingJob> {
+    let mut explained = Vec::<(&Ticket, Obstacles)>::new();
+    let mut jobs = Vec::new();
+    for (ticket, place) in order.iter().zip(1..) {
+        let is_known = explained.iter().any(|(other, _)| other.is_like(ticket));
+        if !is_known && explained.len() < EXPLAINED_MAX {
+            let found = turns::obstacles(table, ticket, now).unwrap_or_default();
+            explained.push((ticket, found));
+        }
+        let found = explained.iter().find(|(other, _)| other.is_like(ticket));
+        let none = Obstacles::default();
+        jobs.push(to_waiting_job(
+            ticket,
+            place,
+            found.map_or(&none, |(_, found)| found),
+        ));
+    }
+    jobs
+}
+
+fn to_waiting_job(ticket: &Ticket, place: u32, obstacles: &Obstacles) -> WaitingJob {
+    let launch = to_launch(ticket, ticket.submitted);
+    let query = &ticket.query;
+    let nodes = match query.n {
         1 => "one node".into(),
         count => format!("each of {count} nodes"),
     };
-    let query = &ticket.query;
     let is_limited =
         !query.conditions.is_empty() || !query.label.is_empty() || query.zone.is_some();
     let choice = if is_limited { " of its choice" } else { "" };
+    let needs = format!("needs {} on {nodes}{choice}", launch.request);
+
+    let mut reasons = Vec::from_iter(query.gpu_model.iter().map(|m| format!("GPU model {m:?}")));
+    reasons.extend(
+        query
+            .gpu_mem
+            .map(|bytes| format!("{} free on each GPU", peermon_model::units::bytes(bytes))),
+    );
+    let gpus = match reasons.is_empty() {
+        true => String::new(),
+        false => format!(" ({})", reasons.join(", ")),
+    };
+    // In a narrow table, the end of the text is cut off.
+    let text = match &obstacles.nodes[..] {
+        [first, rest @ ..] if obstacles.is_blocked => {
+            let more = match rest.len() {
+                0 => String::new(),
+                count => format!(" (and {count} more)"),
+            };
+            format!("{}: {}{more}; {needs}{gpus}", first.name, first.reason)
+        }
+        _ => needs + &gpus,
+    };
     WaitingJob {
-        detail: format!(
-            "{}; needs {} on {nodes}{choice}",
-            ordinal(place),
-            launch.request
-        ),
+        detail: format!("{}; {text}", ordinal(place)),
+        obstacles: obstacles
+            .nodes
+            .iter()
+            .take(OBSTACLES_MAX)
+            .cloned()
+            .collect(),
         id: launch.id,
         name: launch.name,
         user: launch.user,
@@ -124,21 +153,4 @@ fn user_shares(shares: &Shares, tickets: &[Ticket]) -> Vec<JobShare> {
     let mut users = Vec::from_iter(named);
     users.sort_by(|a, b| a.share.total_cmp(&b.share));
     users
-}
-
-async fn cancel(
-    queue: Queue,
-    caller: Caller,
-    request: CancelWaiting,
-) -> Result<CancelledJobs, Error> {
-    let request = CancelHere {
-        ids: request.ids.into_iter().collect(),
-        user: (caller.role != Role::Admin).then(|| caller.principal.to_string()),
-    };
-    let cx = &queue.cx;
-    let answers = cx.fan_out(daemons(&cx.host.table()), &request).await;
-    let cancelled = answers.into_iter().filter_map(|(_, answer)| answer.ok());
-    Ok(CancelledJobs {
-        cancelled: cancelled.flatten().collect(),
-    })
 }

@@ -3,11 +3,11 @@
 //! A client waits in a request that the daemon holds. Those of the first jobs are answered every few
 //! seconds, so a client that is suspended or dead fails to ask again, and loses its turn.
 
-use crate::api::{Turn, TurnState};
-use peermon_api::Error;
+use crate::api::{JobScope, Turn, TurnState};
+use peermon_api::{Error, ExcludedNode};
 use peermon_model::Instant;
 use peermon_node::turns::Ticket;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -29,10 +29,8 @@ const PAUSE_RANGE: (Duration, Duration) = (Duration::from_secs(2), Duration::fro
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// The time that a client has to ask again, or to start a job that has its grants.
 const REPLY_TIME: Duration = Duration::from_secs(4);
-/// A job is lost when its client is this much later.
-const LOST_AFTER: Duration = Duration::from_secs(8);
-/// The cancelled jobs that are remembered, for clients that were not connected then.
-const CANCELLED_MAX: usize = JOBS_MAX;
+/// A job leaves the order when its client is this much later. It has its place again if that returns.
+const LEAVE_AFTER: Duration = Duration::from_secs(8);
 
 /// The way to answer a client's call.
 pub(super) type Reply = oneshot::Sender<Result<Turn, Error>>;
@@ -58,6 +56,9 @@ struct Entry {
     ticket: Ticket,
     /// Equal for equal queries.
     kind: String,
+    scope: Option<JobScope>,
+    /// Whether it also takes nodes that are avoided, because it does not wait and has found no other.
+    is_insistent: bool,
     stage: Stage,
     arrived: Instant,
     call: Option<Held>,
@@ -99,8 +100,6 @@ pub(super) struct Review {
     pub(super) first: Vec<Ticket>,
     /// The jobs that can start now if there is room.
     pub(super) ready: Vec<Ticket>,
-    /// The jobs whose clients have gone.
-    pub(super) lost: Vec<Ticket>,
     /// The offers that no client has taken.
     pub(super) lapsed: Vec<(Ticket, Turn)>,
 }
@@ -109,8 +108,6 @@ pub(super) struct Review {
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     entries: BTreeMap<String, Entry>,
-    /// Oldest first.
-    cancelled: VecDeque<String>,
 }
 
 impl Waiting {
@@ -119,6 +116,7 @@ impl Waiting {
         &mut self,
         now: Instant,
         ticket: Ticket,
+        scope: Option<JobScope>,
         hold: Duration,
         reply: Reply,
     ) -> Result<bool, Error> {
@@ -137,6 +135,8 @@ impl Waiting {
         let entry = entry.or_insert_with(|| Entry {
             kind: serde_json::to_string(&ticket.query).expect("queries serialise to JSON"),
             ticket,
+            scope,
+            is_insistent: false,
             stage: Stage::Waiting,
             arrived: now,
             call: None,
@@ -166,6 +166,22 @@ impl Waiting {
         )))
     }
 
+    /// Sets the nodes that each job avoids.
+    pub(super) fn avoid(&mut self, avoided: impl Fn(&str, &JobScope) -> Vec<ExcludedNode>) {
+        for entry in self.entries.values_mut() {
+            let scope = entry.scope.as_ref().filter(|_| !entry.is_insistent);
+            let nodes = scope.map(|scope| avoided(&entry.ticket.user, scope));
+            entry.ticket.avoided = nodes.unwrap_or_default();
+        }
+    }
+
+    /// Lets a job take the nodes that it would avoid.
+    pub(super) fn insist(&mut self, id: &str) {
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.is_insistent = true;
+        }
+    }
+
     /// Drops the jobs whose clients have gone, answers the calls that are due, and finds the first jobs.
     pub(super) fn review(&mut self, now: Instant) -> Review {
         let mut review = Review::default();
@@ -187,7 +203,8 @@ impl Waiting {
             }
 
             let user = &entry.ticket.user;
-            let count = of_kind.entry((user.clone(), entry.kind.clone()));
+            let avoided = Vec::from_iter(entry.ticket.avoided.iter().map(|node| node.id.clone()));
+            let count = of_kind.entry((user.clone(), entry.kind.clone(), avoided));
             let before = *count.and_modify(|count| *count += 1).or_default();
             let firsts = of_user.entry(user.clone()).or_default();
             let places = FIRST_OF_USER_MAX * if before == 0 { 2 } else { 1 };
@@ -236,10 +253,7 @@ impl Waiting {
                 return true;
             }
             doubted.insert(entry.ticket.user.clone());
-            let is_kept =
-                now < entry.expected_by + LOST_AFTER || !matches!(entry.stage, Stage::Waiting);
-            review.lost.extend((!is_kept).then(|| entry.ticket.clone()));
-            is_kept
+            now < entry.expected_by + LEAVE_AFTER || !matches!(entry.stage, Stage::Waiting)
         });
         doubted
     }
@@ -296,18 +310,8 @@ impl Waiting {
         }
     }
 
-    /// Like [`Waiting::remove`], and refuses the job if its client comes back.
-    pub(super) fn cancel(&mut self, id: &str) -> Option<Turn> {
-        if self.cancelled.len() == CANCELLED_MAX {
-            self.cancelled.pop_front();
-        }
-        self.cancelled.push_back(id.into());
-        let turn = self.entries.get(id)?.turn(TurnState::Cancelled);
-        self.remove(id, Ok(turn))
-    }
-
-    pub(super) fn is_cancelled(&self, id: &str) -> bool {
-        self.cancelled.iter().any(|cancelled| cancelled == id)
+    pub(super) fn scope(&self, id: &str) -> Option<&JobScope> {
+        self.entries.get(id)?.scope.as_ref()
     }
 
     pub(super) fn ticket(&self, id: &str) -> Option<&Ticket> {
@@ -345,7 +349,7 @@ mod tests {
         };
         let (reply, answer) = oneshot::channel();
         let hold = Duration::from_mins(5);
-        let accepted = waiting.handle_call(at(seconds), ticket, hold, reply);
+        let accepted = waiting.handle_call(at(seconds), ticket, None, hold, reply);
         accepted.expect("room for the job");
         waiting.handle_plan(at(seconds));
         answer
@@ -359,8 +363,8 @@ mod tests {
         let counts = Vec::from_iter((0..15).map(&mut first));
         assert_eq!((counts[0], counts[14]), (FIRST_OF_KIND_MAX, 0));
 
-        let lost = (15..30).map(|second| waiting.review(at(second)).lost.len());
-        assert_eq!(lost.sum::<usize>(), 100);
+        (15..30).for_each(|second| drop(waiting.review(at(second))));
+        assert_eq!(waiting.tickets().count(), 0);
 
         let _resumed = [7, 3].map(|number| call(&mut waiting, 30, number));
         assert_eq!(waiting.review(at(30)).first[0].id, "run-00000003");

@@ -8,7 +8,7 @@ use crate::claiming::{ClaimArgs, release_on_error};
 use crate::duration::whole_seconds;
 use crate::hosts::connect_hosts;
 use crate::output::Output;
-use crate::selection::{CountArg, SelectionArgs, select_nodes, warn_if_too_few};
+use crate::selection::{CountArg, SelectionArgs, select_nodes, too_few, warn_if_too_few};
 use clap::ValueEnum;
 use format::Host;
 use peermon_api::{BestQuery, BestResponse, Connection, ConnectionExt, GetNode};
@@ -41,6 +41,9 @@ pub(crate) struct Args {
     json: bool,
     #[command(flatten)]
     count: CountArg,
+    /// Write fewer nodes than -n asks for, if no more are eligible
+    #[arg(long, requires = "n")]
+    allow_fewer: bool,
     #[command(flatten)]
     selection: SelectionArgs,
     #[command(flatten)]
@@ -156,6 +159,7 @@ pub(crate) fn run(
     let mut members = Vec::new();
     let response = select(args, service, &mut members, output)?;
     let mut text = release_on_error(service, &response, || {
+        check_count(args, service, &response)?;
         let text = render(args, service, &response)?;
         match &args.file {
             Some(path) => file::replace(path, &text)?,
@@ -177,6 +181,7 @@ pub(crate) fn run(
             if !file::same_lines(&text, &new) || !path.exists() {
                 file::replace(path, &new)?;
                 text = new;
+                warn_if_too_few(args.count.n, response.best.len(), output).ok();
             }
             Ok(())
         });
@@ -213,6 +218,30 @@ fn select(
     } else {
         args.claiming.choose(service, &query, output)
     }
+}
+
+/// Fails if there are too few nodes. A refresh of `--watch` accepts that, or the file would keep a dead node.
+fn check_count(
+    args: &Args,
+    service: &dyn Connection,
+    response: &BestResponse,
+) -> Result<(), Failure> {
+    let query = BestQuery {
+        explain: true,
+        ..args.selection.query(args.count.n)
+    };
+    if args.allow_fewer || response.best.len() >= query.n {
+        return Ok(());
+    }
+    let mut excluded = service.call(&query)?.left_out;
+    excluded.retain(|node| response.best.iter().all(|chosen| chosen.id != node.id));
+    let remedy = "ask for fewer, or add --allow-fewer";
+    Err(Failure::new(too_few(
+        query.n,
+        response.best.len(),
+        &excluded,
+        remedy,
+    )))
 }
 
 /// Returns the hostfile text for the selected nodes.
@@ -421,8 +450,10 @@ mod tests {
     }
 
     #[test]
-    fn too_few_nodes_prints_a_hint() {
-        let (_, hints) = list(&["-n", "5"]).expect("a list");
+    fn too_few_nodes_fail_unless_allowed() {
+        let error = list(&["-n", "5"]).expect_err("too few");
+        assert!(error.starts_with("only 2 of 5"), "{error}");
+        let (_, hints) = list(&["-n", "5", "--allow-fewer"]).expect("a list");
         assert_eq!(
             hints,
             "Only 2 of 5 requested nodes are eligible; see `peermon best -n 5 --explain`.\n"

@@ -1,33 +1,41 @@
 //! `peermon job cancel`: ends jobs of `peermon run`.
 //!
-//! It logs in to the nodes of a running job with ssh, so their kernels decide whose processes it may end.
+//! The daemons cancel a job, and its supervisors end it. Where a daemon cannot, the command logs in
+//! with ssh and ends the job's processes itself.
 
 use super::select;
 use crate::Failure;
-use crate::commands::run::remote::{self, NO_PROCESS, PROCESSES_REMAIN};
-use crate::commands::run::session::{self, Session, SessionEvent, Streams};
+use crate::commands::run::login::{Route, Stopper};
 use crate::commands::run::targets::to_target;
-use crate::hosts::host_of_each;
+use crate::hosts::{host_of_each, is_host_name};
 use crate::output::{Output, sanitise};
-use peermon_api::{ConnectionExt, GetNode, NodesQuery};
+use peermon_access::api::WhoAmI;
+use peermon_api::{ConnectionExt, Error, GetNode, NodesQuery, Role};
 use peermon_client::Client;
 use peermon_expr::nodeset;
-use peermon_jobs::api::{CancelWaiting, JobOutcome, JobState, JobTotals, UpdateJob};
+use peermon_jobs::api::{CancelJobs, JobEnding, JobOutcome, JobState, JobTotals, UpdateJob};
+use peermon_supervisor::client::{Cancellation, Notice, Order};
+use peermon_supervisor::frame;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
-/// A job has processes within this time of being listed as running, unless its login is slow.
-const START_TIME: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The time that the daemons get to end a job. Its processes have 10 s after SIGTERM.
+const END_TIME: Duration = Duration::from_secs(13);
+/// The time for a job's record to show that its processes have gone.
+const RECORD_TIME: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// ssh sessions at the same time.
 const SESSIONS_MAX: usize = 32;
+/// The IDs of one request, which must fit in its size limit.
+const IDS_PER_REQUEST_MAX: usize = 2000;
+const SURVIVED: &str = "some processes survived SIGKILL; they may wait for a device or run as root";
 
 /// End your waiting or running jobs of `peermon run`, with all their processes
 ///
-/// Logs in to the nodes of a running job with ssh and sends SIGTERM, and SIGKILL 10 seconds later.
-/// Only a job's owner and root can cancel it.
+/// A running job gets SIGTERM, and SIGKILL 10 seconds later. If its node's daemon does not answer,
+/// the command logs in there with ssh. It fails unless each job has ended and will never start.
+/// Only a job's owner and an admin can cancel it.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -41,7 +49,7 @@ pub(super) struct Args {
     /// Cancel all your jobs that are waiting or running
     #[arg(long, short, conflicts_with_all = ["ids", "nodes"])]
     all: bool,
-    /// Node name, node set or group on which to look for the jobs [default: their recorded nodes]
+    /// Node name, node set or group on which to look for the jobs' processes too, with ssh
     #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
     /// Use addresses instead of names
@@ -75,205 +83,268 @@ pub(super) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         id: id.clone(),
         ..Report::default()
     };
-    let mut cancellation = Cancellation {
+    let mut canceller = Canceller {
         args,
         client,
-        own_name: select::own_name(client)?,
         reports: ids.map(|id| (id.clone(), report(id))).collect(),
+        unanswered: BTreeMap::new(),
     };
 
-    // A job that is just starting is neither waiting nor has processes, so it takes another round.
-    let started = Instant::now();
-    loop {
-        cancellation.cancel_waiting(&jobs)?;
-        cancellation.cancel_running(&jobs, output)?;
-        jobs.retain(|job| cancellation.record(job));
-        jobs = select::refresh(client, &jobs)?.jobs;
-        jobs.retain(|job| job.state.is_active());
+    // A job that is lost only for want of a record may still have processes.
+    let is_unrecorded = |job: &JobTotals| {
+        let mut outcome = job.launch.iter().flat_map(|launch| &launch.outcome);
+        job.state == JobState::Lost && outcome.all(|o| o.kind == JobEnding::Unknown)
+    };
+    let mut doubtful = Vec::from_iter(jobs.extract_if(.., |job| is_unrecorded(job)));
+    jobs.retain(|job| job.state.is_active());
+    canceller.ask_daemons(&mut jobs)?;
 
-        let has_own = jobs.iter().any(|job| job.user == cancellation.own_name);
-        if !has_own || args.nodes.is_some() || started.elapsed() > START_TIME {
-            break;
-        }
-        std::thread::sleep(RETRY_PAUSE);
+    doubtful.extend(jobs.iter().filter(|job| job.state.is_active()).cloned());
+    if canceller.end_processes(&doubtful)? {
+        doubtful.iter().for_each(|job| canceller.record(job));
+        canceller.await_ends(&mut jobs, RECORD_TIME, |_, _| Ok(()))?;
     }
-    cancellation.conclude(&jobs, output)
+    canceller.conclude(&jobs, output)
 }
 
-struct Cancellation<'a> {
+struct Canceller<'a> {
     args: &'a Args,
     client: &'a Client,
-    own_name: String,
     /// By job ID.
     reports: BTreeMap<String, Report>,
+    /// See [`peermon_jobs::api::CancelledJobs::unanswered`].
+    unanswered: BTreeMap<String, String>,
 }
 
-impl Cancellation<'_> {
-    /// Comes first, or these jobs would start in the place of the running ones.
-    fn cancel_waiting(&mut self, jobs: &[JobTotals]) -> Result<(), Failure> {
-        let waiting = jobs.iter().filter(|job| job.state == JobState::Waiting);
-        let ids = Vec::from_iter(waiting.map(|job| job.id.clone()));
-        if ids.is_empty() {
+impl Canceller<'_> {
+    fn ask_daemons(&mut self, jobs: &mut [JobTotals]) -> Result<(), Failure> {
+        // The waiting jobs come first, or they would start in the place of the running ones.
+        match self.call(jobs, false) {
+            // A viewer can still end their own processes.
+            Err(Error::Forbidden(_) | Error::Unauthorised(_)) => return Ok(()),
+            result => result?,
+        }
+        let me = self.client.call(&WhoAmI {})?;
+        if me.role != Role::Admin && jobs.iter().all(|job| job.user != me.identity) {
             return Ok(());
         }
-        for id in self.client.call(&CancelWaiting { ids })?.cancelled {
-            self.reports.entry(id).or_default().was_waiting = true;
+        // A job can be between two daemons when they are asked, so they are asked until it has ended.
+        self.await_ends(jobs, END_TIME, |canceller, jobs| canceller.call(jobs, true))
+    }
+
+    fn call(&mut self, jobs: &[JobTotals], running: bool) -> Result<(), Error> {
+        let ids = Vec::from_iter(
+            jobs.iter()
+                .filter(|job| self.is_open(job))
+                .map(|job| job.id.clone()),
+        );
+        let mut chunks = Vec::from_iter(ids.chunks(IDS_PER_REQUEST_MAX));
+        // Even without IDs, the answer names the daemons whose waiting jobs are not known.
+        chunks.extend(chunks.is_empty().then_some(&[][..]));
+        for ids in chunks {
+            let ids = ids.to_vec();
+            let answer = self.client.call(&CancelJobs { ids, running })?;
+            for id in answer.cancelled {
+                self.reports.entry(id).or_default().was_waiting = true;
+            }
+            self.unanswered = answer.unanswered;
         }
         Ok(())
     }
 
-    /// Returns the IDs of the jobs that may have processes on each node, by node name.
-    fn locate(&self, jobs: &[JobTotals]) -> Result<BTreeMap<String, Vec<String>>, Failure> {
-        if let Some(set) = &self.args.nodes {
-            let mut nodes = self.client.call(&NodesQuery::default())?;
-            crate::group::retain_nodeset(&mut nodes, set, self.client)?;
-            let all = Vec::from_iter(self.reports.keys().cloned());
-            return Ok(nodes.into_iter().map(|n| (n.name, all.clone())).collect());
-        }
-        let mut by_node = BTreeMap::<_, Vec<_>>::new();
-        for job in jobs {
-            let may_run = matches!(job.state, JobState::Running | JobState::Lost);
-            let launch = job.launch.as_ref().filter(|_| may_run);
-            let names = launch.and_then(|launch| nodeset::unfold(&launch.nodes).ok());
-            for name in names.unwrap_or_default() {
-                by_node.entry(name).or_default().push(job.id.clone());
-            }
-        }
-        Ok(by_node)
+    /// Returns whether a job may still wait or run. One that was cancelled before it had nodes counts
+    /// only when its daemon has confirmed that this is saved.
+    fn is_open(&self, job: &JobTotals) -> bool {
+        let is_confirmed = self
+            .reports
+            .get(&job.id)
+            .is_some_and(|report| report.was_waiting);
+        let was_waiting =
+            job.state == JobState::Cancelled && nodes(job).is_empty() && job.nodes <= 1;
+        !is_confirmed && (job.state.is_active() || (was_waiting && !self.unanswered.is_empty()))
     }
 
-    /// Logs in once to each node, because sshd refuses more than ten logins at a time.
-    fn cancel_running(
+    /// Repeats `step` until the jobs have ended, for at most `time`.
+    fn await_ends(
         &mut self,
-        jobs: &[JobTotals],
-        output: &mut Output<'_>,
+        jobs: &mut [JobTotals],
+        time: Duration,
+        step: impl Fn(&mut Self, &[JobTotals]) -> Result<(), Error>,
     ) -> Result<(), Failure> {
-        let mut nodes = Vec::new();
-        let mut ids = Vec::new();
-        for (name, own_ids) in self.locate(jobs)? {
-            match self.client.call(&GetNode::new(&name)) {
-                Ok(view) => {
-                    nodes.push(to_target(view));
-                    ids.push(own_ids);
-                }
-                Err(error) => self.fail(&own_ids, &name, &error.to_string()),
+        let started = Instant::now();
+        let mut pause = RETRY_PAUSE / 8;
+        while jobs.iter().any(|job| self.is_open(job)) && started.elapsed() < time {
+            let result = step(self, jobs).and_then(|()| {
+                std::thread::sleep(pause);
+                select::refresh(self.client, jobs)
+            });
+            pause = RETRY_PAUSE.min(pause * 2);
+            match result {
+                // The daemon is restarting.
+                Err(Error::Unavailable(_) | Error::TooMany(_)) => std::thread::sleep(RETRY_PAUSE),
+                result => drop(result?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the processes of `jobs` through ssh, with one login to each node. Returns whether there were any.
+    fn end_processes(&mut self, jobs: &[JobTotals]) -> Result<bool, Failure> {
+        let mut by_node = BTreeMap::<_, BTreeSet<_>>::new();
+        for job in jobs {
+            for name in nodes(job) {
+                by_node.entry(name).or_default().insert(job.id.clone());
+            }
+        }
+        if let Some(set) = &self.args.nodes {
+            let mut nodes = self.client.call(&NodesQuery {
+                all: true,
+                ..NodesQuery::default()
+            })?;
+            crate::group::retain_nodeset(&mut nodes, set, self.client)?;
+            for node in nodes {
+                by_node
+                    .entry(node.name)
+                    .or_default()
+                    .extend(self.reports.keys().cloned());
             }
         }
 
-        let hosts = host_of_each(self.client, &nodes, self.args.addresses);
-        let mut hosts = hosts.into_iter().enumerate();
-        let (sender, events) = sync_channel(session::EVENT_QUEUE_CAPACITY);
-        let mut running = 0;
-        loop {
-            while running < SESSIONS_MAX
-                && let Some((index, host)) = hosts.next()
-            {
-                let Ok(host) = host.inspect_err(|error| {
-                    self.fail(&ids[index], &nodes[index].name, &error.to_string());
-                }) else {
-                    continue;
+        let mut has_ended = false;
+        for nodes in Vec::from_iter(by_node).chunks(SESSIONS_MAX) {
+            let answers = std::thread::scope(|scope| {
+                let log_in = |(name, ids)| {
+                    let canceller = &*self;
+                    scope.spawn(move || canceller.log_in(name, ids))
                 };
-                let session = Session {
-                    index,
-                    host: &host,
-                    options: &self.args.ssh_option,
-                    command: &remote::cancel(&ids[index]),
-                    streams: Streams::Lines,
-                    first_line: None,
-                };
-                session.start(&sender);
-                running += 1;
-            }
-            if running == 0 {
-                return Ok(());
-            }
-            match events.recv().expect("the sender is in scope") {
-                SessionEvent::Line { index, line, .. } => {
-                    let line = String::from_utf8_lossy(&line);
-                    if !self.handle_line(&nodes[index].name, &line) {
-                        output.hint(&sanitise(&format!("{}: {line}", nodes[index].name)))?;
-                    }
-                }
-                SessionEvent::Exit { index, outcome, .. } => {
-                    running -= 1;
-                    if let Some(reason) = outcome.reason() {
-                        self.fail(&ids[index], &nodes[index].name, &reason);
-                    }
+                let threads = Vec::from_iter(nodes.iter().map(|(name, ids)| log_in((name, ids))));
+                Vec::from_iter(
+                    threads
+                        .into_iter()
+                        .map(|thread| thread.join().expect("it does not panic")),
+                )
+            });
+            for ((name, ids), answer) in nodes.iter().zip(answers) {
+                for id in ids {
+                    let report = self.reports.entry(id.clone()).or_default();
+                    let reason = match answer.as_ref().map(|results| results.get(id)) {
+                        Ok(Some(Cancellation::Ended)) => {
+                            has_ended = report.cancelled.insert(name.clone()) || has_ended;
+                            continue;
+                        }
+                        Ok(Some(Cancellation::NotFound) | None) => continue,
+                        Ok(Some(Cancellation::Survived)) => SURVIVED.into(),
+                        Err(failure) => failure.to_string(),
+                    };
+                    report.failed.insert(name.clone(), reason);
                 }
             }
         }
+        Ok(has_ended)
     }
 
-    /// Returns whether `line` is the result for one job.
-    fn handle_line(&mut self, node: &str, line: &str) -> bool {
-        let (id, status) = line.split_once(' ').unwrap_or_default();
-        let (Some(report), Ok(status)) = (self.reports.get_mut(id), status.parse()) else {
-            return false;
-        };
-        match status {
-            0 => drop(report.cancelled.insert(node.into())),
-            NO_PROCESS => {}
-            PROCESSES_REMAIN => {
-                let reason =
-                    "some processes survived SIGKILL; they may wait for a device or run as root";
-                report.failed.insert(node.into(), reason.into());
-            }
-            _ => return false,
-        }
-        true
-    }
-
-    fn fail(&mut self, ids: &[String], node: &str, reason: &str) {
-        for id in ids {
-            let report = self.reports.entry(id.clone()).or_default();
-            report.failed.insert(node.into(), reason.into());
-        }
-    }
-
-    /// Records that a job's processes were ended on purpose. Returns whether nothing is known yet.
-    fn record(&self, job: &JobTotals) -> bool {
-        let Some(report) = self.reports.get(&job.id) else {
-            return false;
-        };
-        if let Some(launch) = &job.launch
-            && !report.cancelled.is_empty()
-            && report.failed.is_empty()
+    fn log_in(
+        &self,
+        name: &str,
+        ids: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, Cancellation>, Failure> {
+        let node = to_target(self.client.call(&GetNode::new(name))?);
+        let host = match host_of_each(
+            self.client,
+            std::slice::from_ref(&node),
+            self.args.addresses,
+        )
+        .remove(0)
         {
-            let update = UpdateJob {
-                id: launch.id.clone(),
-                name: launch.name.clone(),
-                user: Some(launch.user.clone()),
-                request: launch.request,
-                submitted: Some(launch.submitted),
-                seconds: peermon_runtime::now().since(launch.start).as_secs_f64(),
-                nodes: launch.nodes.clone(),
-                node_count: launch.node_count,
-                failed: launch.node_count,
-                outcome: Some(JobOutcome::cancelled()),
-                parts: Vec::new(),
-            };
-            // Without this record, the job is listed with the signal that ended it.
-            self.client.call(&update).ok();
+            // Only its daemon can prove its address. Another machine would learn no more than the IDs.
+            Err(_) if is_host_name(name) && !self.args.addresses => name.into(),
+            host => host?,
+        };
+        let route = Route {
+            host,
+            options: self.args.ssh_option.clone(),
+            executable: None,
+        };
+        let mut login = route
+            .log_in("cancel", &Stopper::default())
+            .map_err(|error| Failure::new(error.reason))?;
+        frame::write(
+            &mut login.input,
+            &Order::Cancel(ids.iter().cloned().collect()),
+        )
+        .ok();
+        let answer = frame::read(&mut login.output);
+        drop(login.input);
+        match answer {
+            Ok(Notice::Cancelled(results)) => {
+                login.ssh.wait();
+                Ok(results)
+            }
+            _ => Err(Failure::new(
+                login.ssh.into_error("the connection was lost", &[]).reason,
+            )),
         }
-        !report.was_waiting && report.cancelled.is_empty() && report.failed.is_empty()
     }
 
-    /// Reports what was ended, and fails if a job may go on. The `active` ones certainly do.
-    fn conclude(mut self, active: &[JobTotals], output: &mut Output<'_>) -> Result<(), Failure> {
-        for job in active {
-            let reason = match job.user == self.own_name {
-                true => "you have no process of it there; name its nodes with --nodes".into(),
-                false => format!(
-                    "it belongs to {}; only its owner and root can cancel it",
-                    job.user
-                ),
-            };
-            let nodes = job.launch.as_ref().map(|launch| &*launch.nodes);
-            let place = nodes.filter(|nodes| !nodes.is_empty());
-            let ids = std::slice::from_ref(&job.id);
-            self.fail(ids, place.unwrap_or(job.state.name()), &reason);
+    /// Records that a job's processes were ended on all nodes on which it was not known to have ended.
+    fn record(&self, job: &JobTotals) {
+        let (Some(launch), Some(report)) = (&job.launch, self.reports.get(&job.id)) else {
+            return;
+        };
+        let has_ended = |name: &String| {
+            let mut parts = launch.parts.iter();
+            report.cancelled.contains(name)
+                || parts.any(|p| p.node == *name && !p.state.is_active())
+        };
+        if report.cancelled.is_empty() || !nodes(job).iter().all(has_ended) {
+            return;
         }
-        if self.reports.is_empty() && !self.args.json {
+        let update = UpdateJob {
+            id: launch.id.clone(),
+            name: launch.name.clone(),
+            user: Some(launch.user.clone()),
+            request: launch.request,
+            submitted: Some(launch.submitted),
+            seconds: peermon_runtime::now().since(launch.start).as_secs_f64(),
+            nodes: launch.nodes.clone(),
+            node_count: launch.node_count,
+            failed: launch.node_count,
+            outcome: Some(JobOutcome::cancelled()),
+            ..UpdateJob::default()
+        };
+        // Without this record, the job is unknown until its node's daemon is back.
+        self.client.call(&update).ok();
+    }
+
+    /// Reports what was ended, and fails if one of `jobs` may go on.
+    fn conclude(mut self, jobs: &[JobTotals], output: &mut Output<'_>) -> Result<(), Failure> {
+        let own_name = select::own_name(self.client).unwrap_or_default();
+        for job in jobs {
+            let is_open = self.is_open(job);
+            let report = self.reports.entry(job.id.clone()).or_default();
+            if job.state == JobState::Cancelled && !is_open {
+                report.failed.clear();
+                report.cancelled.extend(nodes(job));
+            } else if is_open
+                && report.failed.is_empty()
+                && report.cancelled.len() < nodes(job).len().max(1)
+            {
+                let reason = match job.state {
+                    _ if job.user != own_name => format!(
+                        "it belongs to {}; only its owner and an admin can cancel it",
+                        job.user
+                    ),
+                    JobState::Unknown if !job.detail.is_empty() => job.detail.clone(),
+                    _ => "no daemon has confirmed its end; try again".into(),
+                };
+                let nodes = job.launch.as_ref().map(|launch| &*launch.nodes);
+                let place = nodes
+                    .filter(|nodes| !nodes.is_empty())
+                    .unwrap_or(job.state.name());
+                report.failed.insert(place.into(), reason);
+            }
+        }
+        if self.reports.is_empty() && self.unanswered.is_empty() && !self.args.json {
             output.hint("You have no waiting or running jobs.")?;
         }
 
@@ -293,9 +364,25 @@ impl Cancellation<'_> {
             let reasons = report.failed.iter();
             errors.extend(reasons.map(|(node, reason)| format!("  {node}: {reason}")));
         }
+        for (node, reason) in self.unanswered.iter().filter(|_| self.args.all) {
+            errors.push(format!(
+                "cannot cancel the jobs that wait at {node}: {reason}"
+            ));
+        }
         match errors.is_empty() {
             true => Ok(()),
             false => Err(Failure::new(errors.join("\n"))),
         }
     }
+}
+
+/// Returns the names of a job's nodes.
+fn nodes(job: &JobTotals) -> Vec<String> {
+    let set = job
+        .launch
+        .as_ref()
+        .map(|launch| &launch.nodes)
+        .filter(|set| !set.is_empty());
+    set.and_then(|set| nodeset::unfold(set).ok())
+        .unwrap_or_default()
 }

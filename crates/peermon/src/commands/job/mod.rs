@@ -107,7 +107,7 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
     if args.json {
         output.json(&response)?;
     } else {
-        report::print(&response.job, output)?;
+        report::print(&response.job, response.waiting.as_ref(), output)?;
         if !response.differences.is_empty() {
             output.line("\nNodes that differ from the others:")?;
             super::compare::print_findings(&response.differences, DIFFERENCES_MAX, output)?;

@@ -3,8 +3,9 @@
 use crate::Failure;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, bytes, percent, sanitise, seconds};
+use peermon_expr::nodeset;
 use peermon_job_report::format_cpus;
-use peermon_jobs::api::{JobGpu, JobNode, JobReport, JobState};
+use peermon_jobs::api::{JobGpu, JobNode, JobPart, JobReport, JobState, WaitingJob};
 
 /// A job with more nodes shows only the busiest and the idlest, and those with a problem.
 const NODES_MAX: usize = 16;
@@ -14,12 +15,21 @@ const GPUS_MAX: usize = 32;
 const NODE_TIMELINE_WIDTH: usize = 16;
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-pub(super) fn print(job: &JobReport, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn print(
+    job: &JobReport,
+    waiting: Option<&WaitingJob>,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     output.paragraph(&sanitise(&title(job)))?;
     output.paragraph(&sanitise(&job.advice))?;
     output.line("")?;
     for (label, text) in entries(job) {
         output.entry(label, &text)?;
+    }
+    for (label, texts) in lists(job, waiting) {
+        for (index, text) in texts.iter().enumerate() {
+            output.entry(if index == 0 { label } else { "" }, &sanitise(text))?;
+        }
     }
 
     if !job.nodes.is_empty() {
@@ -63,6 +73,7 @@ fn title(job: &JobReport) -> String {
         JobState::Running => format!("{title} has been running for {duration}."),
         JobState::Finished => format!("{title} finished after {duration}."),
         JobState::Failed => format!("{title} failed after {duration}."),
+        JobState::Unknown => format!("{title} is in an unknown state."),
         JobState::Lost => format!("{title} was last seen after {duration}."),
     }
 }
@@ -70,7 +81,7 @@ fn title(job: &JobReport) -> String {
 fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
     let usage = &job.usage;
     let period = match job.state {
-        JobState::Waiting | JobState::Running => format!("since {}", format_time(job.start)),
+        state if state.is_active() => format!("since {}", format_time(job.start)),
         _ => format!("{} to {}", format_time(job.start), format_time(job.end)),
     };
     let launch = job.launch.as_ref();
@@ -116,6 +127,62 @@ fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
     ];
     let known = |(label, text): (_, Option<_>)| Some((label, text?));
     entries.into_iter().filter_map(known).collect()
+}
+
+/// Returns the entries that can have several lines: what stops the job, and its parts.
+fn lists(job: &JobReport, waiting: Option<&WaitingJob>) -> Vec<(&'static str, Vec<String>)> {
+    let Some(launch) = &job.launch else {
+        return Vec::new();
+    };
+    let status = waiting
+        .map(|waiting| &waiting.detail)
+        .unwrap_or(&launch.note);
+    let obstacles = waiting.map_or(&[][..], |waiting| &waiting.obstacles);
+    let is_listed = |name: &String| obstacles.iter().any(|node| node.name == *name);
+    let setbacks = launch
+        .setbacks
+        .iter()
+        .filter(|setback| !is_listed(&setback.node));
+
+    let mut by_outcome = Vec::<(&str, Vec<&str>)>::new();
+    for JobPart {
+        node,
+        state,
+        outcome,
+    } in launch.parts.iter().filter(|_| launch.node_count > 1)
+    {
+        let text = outcome
+            .as_ref()
+            .map_or(state.name(), |outcome| &outcome.text);
+        match by_outcome.iter_mut().find(|(known, _)| *known == text) {
+            Some((_, nodes)) => nodes.push(node),
+            None => by_outcome.push((text, vec![node])),
+        }
+    }
+    let parts = by_outcome
+        .into_iter()
+        .map(|(text, nodes)| format!("{}: {text}", nodeset::fold(nodes).text));
+
+    vec![
+        (
+            "Status",
+            Vec::from_iter((!status.is_empty()).then(|| status.clone())),
+        ),
+        (
+            "Obstacles",
+            obstacles
+                .iter()
+                .map(|node| format!("{}: {}", node.name, node.reason))
+                .collect(),
+        ),
+        ("Parts", parts.collect()),
+        (
+            "Not started",
+            setbacks
+                .map(|setback| format!("{}: {}", setback.node, setback.reason))
+                .collect(),
+        ),
+    ]
 }
 
 /// Formats usage against its request: `1 of 32 (3.1 %)`.

@@ -5,18 +5,16 @@ use crate::Failure;
 use crate::output::{Output, Progress, sanitise};
 use peermon_api::{Connection, Error};
 use peermon_jobs::api::{JobState, JobTotals};
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The time between two looks at the jobs grows from the first to the second.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
-/// The time for a daemon to restart, and for the last of its waiting clients to return to it.
-const RESTART_TIME: Duration = Duration::from_secs(75);
 
 /// Wait until jobs have ended, and fail unless all succeeded
 ///
-/// Without IDs, it waits for those of your jobs that are running or waiting now. It waits up
-/// to 75 s for a job that seems lost, because that job's daemon may only be restarting.
+/// Without IDs, it waits for those of your jobs that are running or waiting now. A job whose
+/// node does not answer has not ended, so the wait goes on until that node answers or is removed.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -44,28 +42,32 @@ pub(super) fn run(
     let unknown = Vec::from_iter(args.ids.iter().filter(is_unknown));
     let mut progress = Progress::new(!args.json);
     let mut interval = POLL_INTERVALS.0;
-    let mut lost_since = BTreeMap::new();
-    let mut answered = Instant::now();
+    let mut mentioned = BTreeSet::new();
 
     loop {
-        let mut open = jobs.clone();
-        open.retain(|job| is_open(job, &mut lost_since));
-        if open.is_empty() {
+        let open = jobs.iter().filter(|job| job.state.is_active()).count();
+        if open == 0 {
             break;
         }
-        progress.show(jobs.len() - open.len(), jobs.len(), "ended", output)?;
+        for job in jobs.iter().filter(|job| job.state == JobState::Unknown) {
+            if !job.detail.is_empty() && mentioned.insert(job.detail.clone()) {
+                progress.hide(output)?;
+                let hint = format!("Still waiting for job {}: {}.", job.id, job.detail);
+                output.hint(&sanitise(&hint))?;
+            }
+        }
+        progress.show(jobs.len() - open, jobs.len(), "ended", output)?;
         std::thread::sleep(interval);
         interval = interval.mul_f64(1.2).min(POLL_INTERVALS.1);
 
-        let list = match select::refresh(api, &open) {
-            Err(Error::Unavailable(_)) if answered.elapsed() < RESTART_TIME => continue,
-            list => list?,
-        };
-        answered = Instant::now();
-        for latest in list.jobs {
-            if let Some(job) = jobs.iter_mut().find(|job| job.id == latest.id) {
-                *job = latest;
+        match select::refresh(api, &mut jobs) {
+            Err(error @ (Error::Unavailable(_) | Error::TooMany(_))) => {
+                if mentioned.insert(error.to_string()) {
+                    progress.hide(output)?;
+                    output.hint(&sanitise(&format!("Still waiting: {error}")))?;
+                }
             }
+            result => drop(result?),
         }
     }
     progress.hide(output)?;
@@ -74,19 +76,6 @@ pub(super) fn run(
         output.json(&jobs)?;
     }
     conclude(&jobs, &unknown)
-}
-
-/// Returns whether a job's state may still change. A job also looks lost while a daemon restarts or is cut off, and
-/// whoever runs it again then runs it twice. `lost_since` has the time at which each job was first seen as lost.
-fn is_open(job: &JobTotals, lost_since: &mut BTreeMap<String, Instant>) -> bool {
-    if job.state != JobState::Lost {
-        lost_since.remove(&job.id);
-        return job.state.is_active();
-    }
-    let since = lost_since
-        .entry(job.id.clone())
-        .or_insert_with(Instant::now);
-    since.elapsed() < RESTART_TIME
 }
 
 fn conclude(jobs: &[JobTotals], unknown: &[&String]) -> Result<(), Failure> {

@@ -1,28 +1,34 @@
-//! Reports the start and the end of a job, so that its nodes keep and release its grants.
+//! Tells the daemon what a job's client does, so that its nodes keep and release its grants.
 
-use super::Args;
+use super::{Args, surroundings};
 use crate::Failure;
+use data_encoding::HEXLOWER;
 use peermon_api::{BestNode, Connection, ConnectionExt, Error};
-use peermon_collector::RunMarker;
 use peermon_expr::nodeset;
 use peermon_jobs::api::{
-    JobOutcome, JobRequest, JobState, PartStep, PartUpdate, UpdateJob, UpdatedJob,
+    JobOutcome, JobRequest, JobScope, JobState, PartStep, PartUpdate, Setback, UpdateJob,
+    UpdatedJob,
 };
 use peermon_model::Timestamp;
+use peermon_supervisor::ProcessId;
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// What the daemons have been told about a job, and what they have not.
 pub(super) struct Accounting {
     /// The next report. Its parts have not been sent yet.
     update: UpdateJob,
-    /// The IDs of the nodes on which this client holds a grant.
+    /// The IDs of the nodes on which the job has a grant, and has neither ended nor been left.
     holding: BTreeSet<String>,
+    /// Those of them on which a supervisor may have started it.
+    released: BTreeSet<String>,
     /// The worst outcome on a node so far.
     worst: Option<JobOutcome>,
-    is_detached: bool,
+    /// Whether only a node will know how the job has ended there.
+    is_left: bool,
     /// `false` if nothing is to be recorded.
     is_enabled: bool,
+    created: Instant,
     started: Option<Instant>,
 }
 
@@ -33,9 +39,15 @@ impl Accounting {
         Ok(format!("run-{:08x}", u32::from_be_bytes([a, b, c, d])))
     }
 
-    pub(super) fn new(id: String, submitted: Option<Timestamp>, args: &Args) -> Self {
+    /// Creates the record of a job, which has a `scope` if it has supervisors.
+    pub(super) fn new(
+        id: String,
+        submitted: Option<Timestamp>,
+        scope: Option<JobScope>,
+        args: &Args,
+    ) -> Self {
         let query = args.query();
-        let program = || RunMarker::program_name(&args.command[0]);
+        let program = || surroundings::program_name(&args.command[0].to_string_lossy());
         Accounting {
             update: UpdateJob {
                 id,
@@ -47,31 +59,32 @@ impl Accounting {
                 },
                 submitted,
                 node_count: query.n as u32,
+                client: Some(ProcessId::current()),
+                scope,
                 ..UpdateJob::default()
             },
             holding: BTreeSet::new(),
+            released: BTreeSet::new(),
             worst: None,
-            is_detached: false,
+            is_left: false,
             is_enabled: args.uses_placement() || !args.no_job,
+            created: Instant::now(),
             started: None,
         }
+    }
+
+    /// Returns what every report says about the job.
+    pub(super) fn job(&self) -> &UpdateJob {
+        &self.update
     }
 
     pub(super) fn id(&self) -> &str {
         &self.update.id
     }
 
-    pub(super) fn name(&self) -> &str {
-        &self.update.name
-    }
-
-    pub(super) fn request(&self) -> JobRequest {
-        self.update.request
-    }
-
-    /// Returns when the daemon first heard of the job, if it has.
-    pub(super) fn submitted(&self) -> Option<Timestamp> {
-        self.update.submitted
+    /// Returns the time since this process has got the job.
+    pub(super) fn age(&self) -> Duration {
+        self.created.elapsed()
     }
 
     pub(super) fn set_submitted(&mut self, time: Timestamp) {
@@ -83,51 +96,91 @@ impl Accounting {
         self.is_enabled = false;
     }
 
-    /// Returns whether the job was left running on some node.
-    pub(super) fn is_detached(&self) -> bool {
-        self.is_detached
+    pub(super) fn is_enabled(&self) -> bool {
+        self.is_enabled
     }
 
-    /// Takes the grants of the `new` nodes. The job also runs on the `others`.
+    /// Takes the grants of the `new` nodes. The job also runs on the `others`. Returns the secret for
+    /// the supervisors on the new ones, with the answer.
     pub(super) fn start(
         &mut self,
         api: &dyn Connection,
         new: &[BestNode],
         others: &[BestNode],
-    ) -> Result<UpdatedJob, Error> {
+    ) -> Result<(Option<String>, UpdatedJob), Error> {
+        self.flush(api)?;
         let names = new.iter().chain(others).map(|node| node.name.as_str());
         self.update.nodes = nodeset::fold(names).text;
         self.update.node_count = (new.len() + others.len()) as u32;
-        self.started.get_or_insert_with(Instant::now);
-        self.flush(api)?;
-
-        let mut start = self.report();
-        start.parts = Vec::from_iter(new.iter().map(|node| part(&node.id, PartStep::Start)));
+        if others.is_empty() {
+            self.started = Some(Instant::now());
+        }
         self.holding.extend(new.iter().map(|node| node.id.clone()));
-        self.send(api, &start)
+
+        let secret = crate::secret::random().map_err(|e| Error::Unavailable(e.to_string()))?;
+        let start = UpdateJob {
+            parts: Vec::from_iter(new.iter().map(|node| part(&node.id, PartStep::Start))),
+            attempt: self
+                .update
+                .scope
+                .as_ref()
+                .map(|_| HEXLOWER.encode(&secret[..16])),
+            ..self.report()
+        };
+        let updated = self.send(api, &start)?;
+        Ok((start.attempt.filter(|_| self.is_enabled), updated))
+    }
+
+    /// Sends the same step for these nodes at once, after what has been noted.
+    pub(super) fn ask<'a>(
+        &mut self,
+        api: &dyn Connection,
+        step: PartStep,
+        nodes: impl IntoIterator<Item = &'a BestNode>,
+    ) -> Result<UpdatedJob, Error> {
+        let mut report = self.report();
+        report
+            .parts
+            .extend(nodes.into_iter().map(|node| part(&node.id, step)));
+        let updated = self.send(api, &report)?;
+        self.update.parts.clear();
+        Ok(updated)
     }
 
     /// Notes that the job has left a node before it started there.
-    pub(super) fn leave(&mut self, node: &BestNode) {
-        self.release(&node.id, JobOutcome::moved());
+    pub(super) fn leave(&mut self, node: &BestNode, setback: Option<Setback>) {
+        self.release(&node.id, JobOutcome::moved(), setback);
+        if self.holding.is_empty() && self.worst.is_none() && !self.is_left {
+            self.update.nodes.clear();
+            self.started = None;
+        }
+    }
+
+    /// Notes that a node's supervisor is told to start the job.
+    pub(super) fn set_released(&mut self, node: &BestNode) {
+        self.released.insert(node.id.clone());
+    }
+
+    /// Notes that the job has started on a node.
+    pub(super) fn set_started(&mut self, node: &BestNode) {
+        self.update.parts.push(part(&node.id, PartStep::Detach));
+    }
+
+    /// Notes that this process will not learn how the job ends on a node.
+    pub(super) fn set_left(&mut self, node: &BestNode) {
+        self.is_left = true;
+        self.holding.remove(&node.id);
+        self.released.remove(&node.id);
     }
 
     /// Notes that the job has ended on a node.
-    pub(super) fn end(&mut self, node: &BestNode, outcome: JobOutcome) {
+    pub(super) fn end(&mut self, node: &BestNode, outcome: JobOutcome, setback: Option<Setback>) {
         self.update.failed += u32::from(outcome.state() != JobState::Finished);
         let worst = self.worst.as_ref();
         if worst.is_none_or(|worst| outcome.state() > worst.state()) {
             self.worst = Some(outcome.clone());
         }
-        self.release(&node.id, outcome);
-    }
-
-    /// Notes that the job continues on a node, where the process `pid` waits for it.
-    pub(super) fn detach(&mut self, node: &BestNode, pid: Option<u32>) {
-        self.is_detached = true;
-        self.holding.remove(&node.id);
-        let detached = part(&node.id, PartStep::Detach);
-        self.update.parts.push(PartUpdate { pid, ..detached });
+        self.release(&node.id, outcome, setback);
     }
 
     pub(super) fn has_news(&self) -> bool {
@@ -135,13 +188,11 @@ impl Accounting {
     }
 
     /// Sends what has been noted. After an error, the next report includes it.
-    pub(super) fn flush(&mut self, api: &dyn Connection) -> Result<UpdatedJob, Error> {
-        if !self.has_news() {
-            return Ok(UpdatedJob::default());
+    pub(super) fn flush(&mut self, api: &dyn Connection) -> Result<(), Error> {
+        if self.has_news() {
+            self.ask(api, PartStep::Renew, [])?;
         }
-        let updated = self.send(api, &self.report())?;
-        self.update.parts.clear();
-        Ok(updated)
+        Ok(())
     }
 
     /// Returns the job's last report, in which `rest` is the outcome on the nodes that have none.
@@ -154,23 +205,28 @@ impl Accounting {
                 outcome: Some(rest.clone()),
                 ..part(node, PartStep::End)
             }));
-        // The nodes of a detached job record its end.
+        // A job that may still be running has its outcome from its nodes.
+        let is_known = !self.is_left && self.released.is_empty();
         let worst = self.worst.as_ref().filter(|_| self.holding.is_empty());
-        report.outcome = (!self.is_detached).then(|| worst.unwrap_or(rest).clone());
+        report.outcome = is_known.then(|| worst.unwrap_or(rest).clone());
         self.is_enabled.then_some(report)
     }
 
-    /// Records the end of a job that has no nodes. Without the daemon, it is listed as lost.
+    /// Records the end of a job that has not started. Without the daemon, it is listed as lost.
     pub(super) fn give_up(&self, api: &dyn Connection, outcome: &JobOutcome) {
         if let Some(report) = self.last_report(outcome) {
             api.call(&report).ok();
         }
     }
 
-    fn release(&mut self, node: &str, outcome: JobOutcome) {
+    fn release(&mut self, node: &str, outcome: JobOutcome, setback: Option<Setback>) {
         self.holding.remove(node);
+        self.released.remove(node);
+        // The daemon passes the parts of one report on in any order.
+        self.update.parts.retain(|part| part.node != node);
         self.update.parts.push(PartUpdate {
             outcome: Some(outcome),
+            setback,
             ..part(node, PartStep::End)
         });
     }

@@ -1,42 +1,68 @@
 //! The environment variables that a job takes to its node.
 //!
-//! sshd refuses variables by default, and anybody can read arguments. So they travel as the first
-//! line of the job's standard input, which `job.sh` evaluates.
+//! sshd refuses variables by default, and anybody can read arguments. So they reach the supervisor
+//! through its input.
 
 use crate::Failure;
-use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::fmt::Write;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::process::CommandExt;
 
-/// The variables that activate an environment: those of virtualenv, conda and environment modules,
-/// and the search paths of common languages.
-const DEFAULTS: [&str; 21] = [
-    "PATH",
-    "VIRTUAL_ENV",
-    "PYTHONHOME",
-    "PYTHONPATH",
-    "CONDA_DEFAULT_ENV",
-    "CONDA_EXE",
-    "CONDA_PREFIX",
-    "CONDA_SHLVL",
-    "LD_LIBRARY_PATH",
-    "LIBRARY_PATH",
-    "CPATH",
-    "PKG_CONFIG_PATH",
-    "CUDA_HOME",
-    "JAVA_HOME",
-    "CLASSPATH",
-    "JULIA_DEPOT_PATH",
-    "JULIA_PROJECT",
-    "PERL5LIB",
-    "R_LIBS",
-    "R_LIBS_SITE",
-    "R_LIBS_USER",
+/// The variables of the login and of the machine, for which a job has its node's. A name that ends
+/// with `_` is a prefix.
+const LOCAL: [&str; 41] = [
+    // The account and the shell
+    "HOME",
+    "LOGNAME",
+    "MAIL",
+    "OLDPWD",
+    "PWD",
+    "SHELL",
+    "SHLVL",
+    "SUDO_",
+    "USER",
+    // The session
+    "DBUS_SESSION_BUS_ADDRESS",
+    "DISPLAY",
+    "GPG_AGENT_INFO",
+    "GPG_TTY",
+    "KRB5CCNAME",
+    "SESSION_MANAGER",
+    "SSH_",
+    "STY",
+    "TMUX",
+    "TMUX_PANE",
+    "WAYLAND_DISPLAY",
+    "XAUTHORITY",
+    "XDG_RUNTIME_DIR",
+    "XDG_SEAT",
+    "XDG_SESSION_",
+    "XDG_VTNR",
+    // A service of systemd
+    "INVOCATION_ID",
+    "JOURNAL_STREAM",
+    "LISTEN_FDS",
+    "NOTIFY_SOCKET",
+    // The machine and its GPUs
+    "CUDA_VISIBLE_DEVICES",
+    "GPU_DEVICE_ORDINAL",
+    "HIP_VISIBLE_DEVICES",
+    "HOST",
+    "HOSTNAME",
+    "NVIDIA_VISIBLE_DEVICES",
+    "ROCR_VISIBLE_DEVICES",
+    // The way to this machine's daemon, and what peermon itself sets
+    "PEERMON_ADMIN_KEY",
+    "PEERMON_API",
+    "PEERMON_JOB_",
+    "PEERMON_RUN_",
+    "PEERMON_TOKEN",
 ];
 /// Before a name, holds the value that [`hide_values`] has taken from the arguments.
 const HIDDEN_PREFIX: &str = "PEERMON_RUN_VALUE_";
+/// Set for a process that waits in the background, to the job's ID and the time of its submission.
+/// That process has the same arguments as `run`.
+pub(super) const WAITING: &str = "PEERMON_RUN_WAITING";
 
 /// The value of one `--env`.
 #[derive(Clone, Debug)]
@@ -99,19 +125,17 @@ fn without_values(arguments: impl Iterator<Item = OsString>) -> impl Iterator<It
     })
 }
 
-/// Returns the line that passes `variables`, and the defaults if `has_defaults`, or `None` if there
-/// is nothing to pass.
+/// Returns `variables`, after all exported ones that are not [`LOCAL`] if `has_exported`.
 ///
 /// # Errors
 ///
 /// Fails if one of `variables` has no value.
 pub(super) fn collect(
     variables: &[Variable],
-    has_defaults: bool,
-) -> Result<Option<String>, Failure> {
-    let defaults = DEFAULTS.into_iter().filter(|_| has_defaults);
-    let set = defaults.filter_map(|name| Some((name, std::env::var_os(name)?)));
-    let mut values = BTreeMap::from_iter(set);
+    has_exported: bool,
+) -> Result<Vec<(OsString, OsString)>, Failure> {
+    let exported = std::env::vars_os().filter(|(name, _)| has_exported && !is_local(name));
+    let mut values = Vec::from_iter(exported);
     for Variable { name, .. } in variables {
         let hidden = std::env::var_os(format!("{HIDDEN_PREFIX}{name}"));
         let value = hidden.or_else(|| std::env::var_os(name)).ok_or_else(|| {
@@ -119,28 +143,18 @@ pub(super) fn collect(
                 "--env {name}: the variable is not set; export it, or write --env {name}=VALUE"
             ))
         })?;
-        values.insert(name, value);
+        values.push((name.into(), value));
     }
-    Ok((!values.is_empty()).then(|| encode(&values)))
+    Ok(values)
 }
 
-/// Returns shell commands, with the escapes of `printf %b`, that set `names` and export the value of
-/// the first as `PEERMON_E1`, and so on.
-pub(super) fn encode(values: &BTreeMap<&str, OsString>) -> String {
-    let names = Vec::from_iter(values.keys().copied()).join(" ");
-    let mut line = format!("names='{names}'");
-    for (value, number) in values.values().zip(1..) {
-        write!(line, "; export PEERMON_E{number}='").expect("a string grows");
-        for byte in value.as_bytes() {
-            match byte {
-                b'\'' => line.push_str(r#"'"'"'"#),
-                b' '..=b'~' if *byte != b'\\' => line.push(char::from(*byte)),
-                _ => write!(line, "\\0{byte:03o}").expect("a string grows"),
-            }
-        }
-        line.push('\'');
-    }
-    line + "\n"
+fn is_local(name: &OsStr) -> bool {
+    let matches = |local: &&str| match local.ends_with('_') {
+        true => name.as_bytes().starts_with(local.as_bytes()),
+        false => name == *local,
+    };
+    // A shell sets `_` to the program that it runs.
+    name == "_" || LOCAL.iter().any(matches)
 }
 
 #[cfg(test)]

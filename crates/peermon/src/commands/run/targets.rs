@@ -5,48 +5,112 @@ use super::{Args, background};
 use crate::Failure;
 use crate::gpu_claims::unclaimed_devices;
 use crate::group;
+use crate::hosts::host_of_each;
 use crate::output::{Output, seconds};
-use crate::selection::{SelectionArgs, describe_exclusions, next_best, warn_if_busy};
+use crate::selection::{
+    SelectionArgs, describe_exclusions, list_exclusions, next_best, too_few, warn_if_busy,
+    warn_if_too_few,
+};
 use crate::signals;
 use peermon_api::gpus::AssignedGpu;
 use peermon_api::{
-    BestNode, BestQuery, BestResponse, Connection, ConnectionExt, Error, FactValue, NodeView,
-    NodesQuery,
+    BestNode, BestQuery, BestResponse, Connection, ConnectionExt, Error, NodeView, NodesQuery,
 };
-use peermon_jobs::api::{JobOutcome, SubmitJob, Turn, TurnState};
+use peermon_jobs::api::{JobOutcome, SubmitJob, Turn, TurnState, UpdatedJob};
+use peermon_node::turns::NO_SUPERVISOR;
+use peermon_supervisor::Spec;
 use signal_hook::iterator::Signals;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime};
 
 /// The time between attempts to reach a daemon that is restarting. It waits 3 s for its clients.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The time that a process in the background gives the daemon to name the job's nodes.
+const RESTART_TIME: Duration = Duration::from_mins(10);
 /// The times that a job without `--wait` asks for grants, if they lapse before it can take them.
 const ATTEMPTS_MAX: usize = 3;
+/// A node keeps a grant for 30 s after it has confirmed it. The rest is for the job to start.
+const CERTAIN_LEASE_TIME: Duration = Duration::from_secs(20);
+const CANCELLED: &str = "the job was cancelled";
 
-/// The nodes to run on.
-#[derive(Default)]
-pub(super) struct Targets {
-    pub(super) nodes: Vec<BestNode>,
-    /// The GPUs of each node.
-    pub(super) gpus: Vec<Vec<AssignedGpu>>,
+/// What a job keeps from one choice of nodes to the next.
+pub(super) struct Job<'a> {
+    pub(super) args: &'a Args,
+    pub(super) api: &'a dyn Connection,
+    /// `None` for `--no-job`.
+    pub(super) spec: Option<Spec>,
+    pub(super) record: Accounting,
+    /// Whether this process waits in the background.
+    pub(super) is_resumed: bool,
+    /// The last termination signal, or 0.
+    pub(super) stop: &'a AtomicUsize,
+}
+
+/// A node to run on.
+pub(super) struct Target {
+    pub(super) node: BestNode,
+    pub(super) gpus: Vec<AssignedGpu>,
+    /// The secret with which its supervisor reports, or `None` if the node's daemon does not follow the job.
+    pub(super) attempt: Option<String>,
+    /// The path of peermon there.
+    pub(super) executable: Option<String>,
+    /// Why the job cannot start there.
+    pub(super) obstacle: Option<String>,
+    /// When the node last confirmed the grant. This clock goes on while the machine sleeps.
+    pub(super) confirmed: SystemTime,
+}
+
+impl Target {
+    fn new(
+        node: BestNode,
+        attempt: Option<&String>,
+        updated: &UpdatedJob,
+        asked: SystemTime,
+    ) -> Target {
+        Target {
+            gpus: Vec::new(),
+            attempt: attempt
+                .filter(|_| !updated.failed.contains_key(&node.id))
+                .cloned(),
+            executable: updated.executables.get(&node.id).cloned(),
+            obstacle: updated
+                .too_old
+                .contains(&node.id)
+                .then(|| NO_SUPERVISOR.into()),
+            confirmed: asked,
+            node,
+        }
+    }
+
+    /// Returns whether the node still has the grant, even if its daemon is down.
+    pub(super) fn is_lease_certain(&self) -> bool {
+        self.confirmed
+            .elapsed()
+            .is_ok_and(|age| age < CERTAIN_LEASE_TIME)
+    }
 }
 
 /// Returns every node of `--nodes` or `--group`, and tells them about the job.
-pub(super) fn named(
-    args: &Args,
-    api: &dyn Connection,
-    job: &mut Accounting,
-) -> Result<Targets, Failure> {
-    let nodes = Vec::from_iter(named_nodes(args, api)?.into_iter().map(to_target));
+pub(super) fn named(job: &mut Job<'_>) -> Result<Vec<Target>, Failure> {
+    let nodes = Vec::from_iter(named_nodes(job.args, job.api)?.into_iter().map(to_target));
     // The command runs whatever the state of the nodes' daemons.
-    if let Err(Error::Forbidden(_) | Error::Unauthorised(_)) = job.start(api, &nodes, &[]) {
-        job.disable();
+    let started = job.record.start(job.api, &nodes, &[]);
+    if let Err(Error::Forbidden(_) | Error::Unauthorised(_)) = started {
+        job.record.disable();
     }
-    Ok(Targets {
-        gpus: vec![Vec::new(); nodes.len()],
-        nodes,
-    })
+    let (attempt, updated) = started.unwrap_or_default();
+
+    let to_target = |node| {
+        let mut target = Target::new(node, attempt.as_ref(), &updated, SystemTime::now());
+        if job.args.detach && job.record.is_enabled() && target.attempt.is_none() {
+            let reason =
+                "its daemon does not answer, so nobody would see the end of a detached job";
+            target.obstacle = Some(reason.into());
+        }
+        target
+    };
+    Ok(nodes.into_iter().map(to_target).collect())
 }
 
 /// Describes a node that was named instead of ranked.
@@ -75,23 +139,27 @@ pub(super) struct Placement<'a> {
     /// The nodes on which the job also runs.
     others: &'a [BestNode],
     waits: bool,
-    /// Whether to leave the waiting to another process.
-    is_handing_over: bool,
 }
 
 impl<'a> Placement<'a> {
-    /// Creates the first request of a job. `is_resumed` is true in the process that waits in the
-    /// background.
-    pub(super) fn new(
-        args: &'a Args,
-        api: &'a dyn Connection,
-        is_resumed: bool,
-    ) -> Result<Self, Failure> {
+    /// Creates the request for all nodes of a job.
+    pub(super) fn new(job: &Job<'a>) -> Result<Self, Failure> {
+        let Job { args, api, .. } = *job;
         let mut query = args.query();
         let mut allowed = None;
         if let Some(set) = &args.nodes {
-            let mut nodes = all_nodes(api)?;
-            crate::group::retain_nodeset(&mut nodes, set, api)?;
+            let nodes = loop {
+                let found = all_nodes(api).map_err(Failure::from).and_then(|mut nodes| {
+                    crate::group::retain_nodeset(&mut nodes, set, api).map(|()| nodes)
+                });
+                // The first process has checked the set, so the daemon is restarting.
+                match found {
+                    Err(_) if job.is_resumed && job.record.age() < RESTART_TIME => {
+                        std::thread::sleep(RETRY_PAUSE);
+                    }
+                    found => break found?,
+                }
+            };
             let names = BTreeSet::from_iter(nodes.into_iter().map(|node| node.name));
             if names.is_empty() {
                 return Err(no_matching_nodes());
@@ -111,18 +179,17 @@ impl<'a> Placement<'a> {
             excluded: Vec::new(),
             others: &[],
             waits: args.wait.is_some(),
-            is_handing_over: args.detach && !is_resumed,
         })
     }
 
-    /// Asks for one node in the place of the `unreachable` ones. A job that already runs on `others`
-    /// cannot wait for it.
+    /// Asks for one node in the place of the `unreachable` ones. The job keeps the `others`, and does
+    /// not wait.
     pub(super) fn replacing(mut self, unreachable: &[String], others: &'a [BestNode]) -> Self {
         let names = others.iter().map(|node| &node.name).chain(unreachable);
         self.excluded = names.cloned().collect();
         self.query = next_best(&self.query, self.excluded.iter().map(String::as_str));
         self.others = others;
-        self.waits &= others.is_empty();
+        self.waits = false;
         self
     }
 
@@ -131,26 +198,23 @@ impl<'a> Placement<'a> {
     /// A signal that arrives while the job waits cancels it, and ends this process.
     pub(super) fn acquire(
         &self,
-        job: &mut Accounting,
-        stop: &AtomicUsize,
+        job: &mut Job<'_>,
         output: &mut Output<'_>,
-    ) -> Result<Option<Targets>, Failure> {
-        let started = Instant::now();
+    ) -> Result<Option<Vec<Target>>, Failure> {
         for attempt in 1.. {
-            let turn = match self.submit(job, Duration::ZERO) {
+            let turn = match self.submit(&mut job.record) {
                 Err(e @ (Error::Forbidden(_) | Error::Unauthorised(_))) if !self.waits => {
                     output.hint(&format!("Continuing without a grant or a record: {e}"))?;
-                    job.disable();
+                    job.record.disable();
                     self.choose_without_grant()?
                 }
-                // The daemon is restarting.
-                Err(Error::Unavailable(_)) if self.waits && job.submitted().is_some() => {
-                    Turn::default()
+                Err(error) if self.waits && job.record.job().submitted.is_some() => {
+                    pause_after(error)?
                 }
                 turn => turn?,
             };
             let turn = match turn.state {
-                TurnState::Waiting => match self.wait(job, turn, started, stop, output)? {
+                TurnState::Waiting => match self.wait(job, turn, output)? {
                     Some(turn) => turn,
                     None => return Ok(None),
                 },
@@ -159,23 +223,27 @@ impl<'a> Placement<'a> {
             match turn.state {
                 TurnState::Granted | TurnState::Waiting => {}
                 TurnState::Cancelled => return Err(cancelled()),
-                TurnState::NoRoom => return Err(self.no_room(turn.nodes)),
+                TurnState::NoRoom => return Err(self.no_room(&job.record, turn.nodes)),
             }
 
             let nodes = turn.nodes.best;
-            let obstacle = match job.start(self.api, &nodes, self.others) {
-                Ok(updated) if updated.cancelled => return Err(cancelled()),
-                Ok(updated) => updated.failed.into_values().next(),
-                Err(error @ Error::Unavailable(_)) => Some(error.to_string()),
+            let asked = SystemTime::now();
+            let obstacle = match job.record.start(self.api, &nodes, self.others) {
+                Ok((_, updated)) if updated.cancelled => return Err(cancelled()),
+                Ok((secret, updated)) if updated.failed.is_empty() => {
+                    warn_if_busy(&self.query, &nodes, output).ok();
+                    warn_if_too_few(Some(self.query.n), nodes.len(), output).ok();
+                    let target = |(node, gpus)| Target {
+                        gpus,
+                        ..Target::new(node, secret.as_ref(), &updated, asked)
+                    };
+                    return Ok(Some(nodes.into_iter().zip(turn.gpus).map(target).collect()));
+                }
+                Ok((_, updated)) => updated.failed.into_values().next().unwrap_or_default(),
+                Err(error @ (Error::Unavailable(_) | Error::TooMany(_))) => error.to_string(),
                 Err(error) => return Err(error.into()),
             };
-            let Some(obstacle) = obstacle else {
-                warn_if_busy(&self.query, &nodes, output)?;
-                let gpus = turn.gpus;
-                return Ok(Some(Targets { nodes, gpus }));
-            };
-            nodes.iter().for_each(|node| job.leave(node));
-            job.flush(self.api).ok();
+            nodes.iter().for_each(|node| job.record.leave(node, None));
             if !self.waits && attempt == ATTEMPTS_MAX {
                 let message = format!("cannot take the grant of a node: {obstacle}; try again");
                 return Err(Failure::new(message));
@@ -184,22 +252,28 @@ impl<'a> Placement<'a> {
         unreachable!("the attempts are not limited")
     }
 
-    fn submit(&self, job: &mut Accounting, hold: Duration) -> Result<Turn, Error> {
-        let turn = self.api.call(&self.request(job, hold))?;
+    fn submit(&self, record: &mut Accounting) -> Result<Turn, Error> {
+        // The daemon must know which nodes the job has left, and why.
+        record.flush(self.api)?;
+        let turn = self.api.call(&self.request(record, Duration::ZERO))?;
         if matches!(turn.state, TurnState::Waiting | TurnState::Granted) {
-            job.set_submitted(turn.submitted);
+            record.set_submitted(turn.submitted);
         }
         Ok(turn)
     }
 
-    fn request(&self, job: &Accounting, hold: Duration) -> SubmitJob {
+    fn request(&self, record: &Accounting, hold: Duration) -> SubmitJob {
+        let job = record.job();
         SubmitJob {
-            id: job.id().into(),
-            name: job.name().into(),
+            id: job.id.clone(),
+            name: job.name.clone(),
             query: self.query.clone(),
             wait: self.waits,
-            submitted: job.submitted(),
+            submitted: job.submitted,
             hold: hold.min(SubmitJob::HOLD_MAX).as_secs_f64(),
+            needs_all: !self.args.allow_fewer,
+            client: job.client.clone(),
+            scope: job.scope.clone(),
         }
     }
 
@@ -211,7 +285,12 @@ impl<'a> Placement<'a> {
             _ => unclaimed_devices(self.api, &self.query, node),
         };
         Ok(Turn {
-            state: match nodes.best.is_empty() {
+            state: match nodes.best.len()
+                < if self.args.allow_fewer {
+                    1
+                } else {
+                    self.query.n
+                } {
                 true => TurnState::NoRoom,
                 false => TurnState::Granted,
             },
@@ -221,96 +300,93 @@ impl<'a> Placement<'a> {
         })
     }
 
-    fn no_room(&self, mut response: BestResponse) -> Failure {
+    fn no_room(&self, record: &Accounting, mut response: BestResponse) -> Failure {
         response.left_out.retain(|node| self.is_allowed(&node.name));
-        if !self.excluded.is_empty() && response.left_out.is_empty() {
-            return Failure::new("the job has tried all nodes");
-        }
-        let reasons = describe_exclusions(&response);
-        Failure::new(format!(
-            "{reasons}
-To wait for a node, add --wait."
-        ))
+        let n = self.query.n;
+        Failure::new(match response.best.len() {
+            _ if self.waits => format!(
+                "waiting cannot help: too few nodes could ever take a job that needs {}; ask for less, \
+                 or see `peermon nodes`\n{}",
+                self.describe_request(record),
+                list_exclusions(&response.left_out)
+            ),
+            0 => format!(
+                "{}\nTo wait for a node, add --wait.",
+                describe_exclusions(&response)
+            ),
+            found => too_few(n, found, &response.left_out, "add --wait or --allow-fewer"),
+        })
     }
 
     /// Returns the answer that ends the wait, or `None` if another process has taken it over.
     fn wait(
         &self,
-        job: &Accounting,
+        job: &Job<'_>,
         first: Turn,
-        started: Instant,
-        stop: &AtomicUsize,
         output: &mut Output<'_>,
     ) -> Result<Option<Turn>, Failure> {
-        self.check_possible(job)?;
-        if self.is_handing_over {
-            background::spawn(job)?;
+        let record = &job.record;
+        let is_handing_over = self.args.detach && !job.is_resumed;
+        if is_handing_over {
+            background::spawn(record)?;
             // The job is waiting, whatever becomes of this check.
-            let candidate = || {
+            let host = || {
                 let mut nodes = all_nodes(self.api).ok()?.into_iter();
-                let found = nodes.find(|n| !n.state.is_gone() && self.is_allowed(&n.name));
-                found.map(to_target)
+                let found = nodes.find(|n| !n.state.is_gone() && self.is_allowed(&n.name))?;
+                host_of_each(self.api, &[to_target(found)], self.args.addresses)
+                    .pop()?
+                    .ok()
             };
-            background::check_credentials(self.args, self.api, candidate, output).ok();
+            background::check_credentials(host, &self.args.ssh_option, output);
         }
         if !self.args.quiet && !self.args.json {
-            let (id, wanted) = (job.id(), self.describe_request(job));
-            output
-                .hint(&format!(
-                    "Waiting for {wanted} as job {id}; see `peermon job list`."
-                ))
-                .ok();
+            let id = record.id();
+            let wanted = self.describe_request(record);
+            let hint = format!("Waiting for {wanted} as job {id}; see `peermon job {id}`.");
+            output.hint(&hint).ok();
         }
-        if self.is_handing_over {
+        if is_handing_over {
             return Ok(None);
         }
 
         let mut signals = Signals::new(signals::termination_signals())?;
         let handle = signals.handle();
+        let stop: &AtomicUsize = job.stop;
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let earlier = Some(stop.load(Ordering::Relaxed)).filter(|signal| *signal != 0);
                 if let Some(signal) = earlier.or_else(|| Some(signals.forever().next()? as usize)) {
-                    job.give_up(self.api, &JobOutcome::cancelled());
+                    record.give_up(self.api, &JobOutcome::cancelled());
                     super::die_from(signal);
                 }
             });
-            let turn = self.await_turn(job, first, started);
+            let turn = self.await_turn(record, first);
             handle.close();
             turn.map(Some)
         })
     }
 
-    fn await_turn(&self, job: &Accounting, first: Turn, started: Instant) -> Result<Turn, Failure> {
+    fn await_turn(&self, record: &Accounting, first: Turn) -> Result<Turn, Failure> {
         let limit = self.args.wait.flatten();
         let limit = limit.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-        let left = || {
-            limit.map_or(Duration::MAX, |limit| {
-                limit.saturating_sub(started.elapsed())
-            })
-        };
+        let left = || limit.map_or(Duration::MAX, |limit| limit.saturating_sub(record.age()));
 
         let mut turn = first;
         while turn.state == TurnState::Waiting {
             if left().is_zero() {
                 return Err(Failure::new(format!(
-                    "gave up waiting for {} after {}
-{}",
-                    self.describe_request(job),
-                    seconds(started.elapsed().as_secs_f64()),
+                    "gave up waiting for {} after {}\n{}",
+                    self.describe_request(record),
+                    seconds(record.age().as_secs_f64()),
                     self.describe_shortage()
                 )));
             }
             let pause = Duration::try_from_secs_f64(turn.retry_after).unwrap_or(RETRY_PAUSE);
             std::thread::sleep(pause.min(left()));
-            turn = match self.api.call(&self.request(job, left())) {
-                // The daemon is restarting, or has too many connections.
-                Err(Error::Unavailable(_) | Error::TooMany(_)) => Turn {
-                    retry_after: RETRY_PAUSE.as_secs_f64(),
-                    ..Turn::default()
-                },
-                turn => turn?,
-            };
+            turn = self
+                .api
+                .call(&self.request(record, left()))
+                .or_else(pause_after)?;
         }
         Ok(turn)
     }
@@ -320,37 +396,6 @@ To wait for a node, add --wait."
             .as_ref()
             .is_none_or(|names| names.contains(name))
             && !self.excluded.iter().any(|excluded| excluded == name)
-    }
-
-    /// Fails if the nodes would be too few or too small even if they were idle.
-    fn check_possible(&self, job: &Accounting) -> Result<(), Failure> {
-        let query = &self.query;
-        let needs = [
-            ("cpu.threads", query.cpus.map(f64::from)),
-            ("mem.total", query.mem),
-            ("gpu.count", Some(f64::from(query.gpu_count()))),
-        ];
-        let is_large_enough = |node: &&NodeView| {
-            let has = |fact: &str| match node.facts.get(fact) {
-                Some(FactValue::Number(amount)) => *amount,
-                _ => 0.0,
-            };
-            // A node that is not up may have no facts.
-            node.facts.is_empty() || needs.iter().all(|(fact, need)| Some(has(fact)) >= *need)
-        };
-        // A daemon that is restarting cannot tell.
-        let Ok(nodes) = all_nodes(self.api) else {
-            return Ok(());
-        };
-        let candidates = nodes.iter().filter(|node| self.is_allowed(&node.name));
-        match candidates.filter(is_large_enough).count() {
-            found if found >= self.query.n => Ok(()),
-            found => Err(Failure::new(format!(
-                "waiting cannot help: the job needs {}, and {found} would do even when idle; ask \
-                 for less, or see `peermon nodes`",
-                self.describe_request(job)
-            ))),
-        }
     }
 
     /// Ranks the nodes again, with the reasons for excluding those that were allowed.
@@ -375,14 +420,37 @@ To wait for a node, add --wait."
     }
 
     /// Returns a text such as `2 nodes with 1 GPU, 1 CPU`.
-    fn describe_request(&self, job: &Accounting) -> String {
+    fn describe_request(&self, record: &Accounting) -> String {
         let plural = if self.query.n == 1 { "" } else { "s" };
-        format!("{} node{plural} with {}", self.query.n, job.request())
+        format!(
+            "{} node{plural} with {}",
+            self.query.n,
+            record.job().request
+        )
     }
 }
 
-fn cancelled() -> Failure {
-    Failure::new("the job was cancelled")
+/// Returns the turn of a waiting job whose daemon is restarting, or has too many connections.
+fn pause_after(error: Error) -> Result<Turn, Error> {
+    match error {
+        Error::Unavailable(_) | Error::TooMany(_) => Ok(Turn {
+            retry_after: RETRY_PAUSE.as_secs_f64(),
+            ..Turn::default()
+        }),
+        error => Err(error),
+    }
+}
+
+pub(super) fn cancelled() -> Failure {
+    Failure::new(CANCELLED)
+}
+
+/// Returns the outcome of a job that `error` has kept from starting.
+pub(super) fn outcome_of(error: &Failure) -> JobOutcome {
+    match error.to_string() {
+        text if text == CANCELLED => JobOutcome::cancelled(),
+        text => JobOutcome::not_started(&text),
+    }
 }
 
 fn all_nodes(api: &dyn Connection) -> Result<Vec<NodeView>, Error> {

@@ -3,8 +3,9 @@
 use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use peermon_alert::SyncLog;
-use peermon_api::gpus::GpuAllocation;
+use peermon_api::gpus::{GpuAllocation, GpuStatus};
 use peermon_api::hardware::FaultView;
+use peermon_api::workloads::LocalJob;
 use peermon_api::{Call, Reply, Route};
 use peermon_model::{
     Extension, Finding, Instant, NodeId, Principal, ProcessPrivacy, Samples, Snapshot,
@@ -141,6 +142,10 @@ impl Host for TappedHost {
 
     fn advertise(&self, extension: Extension, value: Option<Vec<u8>>) {
         self.0.advertise(extension, value);
+    }
+
+    fn update_jobs(&self, jobs: &mut dyn FnMut(&[GpuStatus]) -> Vec<LocalJob>) {
+        self.0.update_jobs(jobs);
     }
 
     fn allocate_gpus(&self, author: NodeId, allocations: &[GpuAllocation], lease: Duration) {

@@ -14,7 +14,7 @@ mod scan;
 mod stacks;
 mod tracker;
 
-pub use run::RunMarker;
+pub use run::LocalJobs;
 
 use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::metrics::push_labelled_opt;
@@ -146,7 +146,7 @@ struct Exchanged {
 /// A job of `peermon run` that was given GPUs.
 pub(crate) struct GpuJob {
     pub(crate) pids: Vec<u32>,
-    /// See [`RunMarker::gpus`].
+    /// The names by which the job selects them.
     pub(crate) gpus: Vec<String>,
 }
 
@@ -189,7 +189,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         exchange: setup.workloads.clone(),
         faults: setup.faults.clone(),
         cgroups: Tracker::new(&setup.root),
-        runs: RunJobs::new(&setup.root, &setup.node),
+        runs: RunJobs::new(&setup.root, &setup.jobs),
     })
 }
 

@@ -22,7 +22,7 @@ const DEADBAND_RATIO: f64 = 0.02;
 
 /// Why a node cannot grant a request.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum Shortage {
+pub(super) enum Shortage {
     /// Only this many CPUs are free.
     #[error("only {0} CPUs are free")]
     Cpus(f64),
@@ -33,7 +33,7 @@ pub enum Shortage {
 
 /// The grants of the local node, by job ID.
 #[derive(Debug, Default)]
-pub struct GrantPool {
+pub(super) struct GrantPool {
     grants: BTreeMap<String, Grant>,
     /// The jobs that have ended within [`VITALS_LAG`].
     ended: Vec<Ended>,
@@ -79,7 +79,7 @@ impl GrantPool {
     /// # Errors
     ///
     /// Fails if they are not free.
-    pub fn grant(
+    pub(super) fn grant(
         &mut self,
         now: Instant,
         job: &str,
@@ -107,7 +107,7 @@ impl GrantPool {
     }
 
     /// Adds a grant that was made before the daemon restarted, whether or not it fits.
-    pub fn restore(
+    pub(super) fn restore(
         &mut self,
         now: Instant,
         job: &str,
@@ -128,7 +128,7 @@ impl GrantPool {
     }
 
     /// Ends a job's grant, if it has one. Its share is free at once.
-    pub fn release(&mut self, now: Instant, job: &str, machine: &Machine) {
+    pub(super) fn release(&mut self, now: Instant, job: &str, machine: &Machine) {
         if let Some(grant) = self.grants.remove(job) {
             self.ended.push(Ended {
                 at: now,
@@ -141,14 +141,14 @@ impl GrantPool {
     }
 
     /// Sets the CPUs and memory that a job uses now, or `None` if they are not measured.
-    pub fn handle_usage(&mut self, job: &str, usage: Option<Resources>) {
+    pub(super) fn handle_usage(&mut self, job: &str, usage: Option<Resources>) {
         if let Some(grant) = self.grants.get_mut(job) {
             grant.usage = usage;
         }
     }
 
     /// Takes the node's latest measurements. Call it about every second until [`Self::is_idle`].
-    pub fn handle_tick(&mut self, now: Instant, machine: &Machine) {
+    pub(super) fn handle_tick(&mut self, now: Instant, machine: &Machine) {
         self.ended.retain(|ended| now.since(ended.at) < VITALS_LAG);
         self.other_load = self.estimate_other_load(now, machine);
 
@@ -171,17 +171,17 @@ impl GrantPool {
     }
 
     /// Returns whether the node's vitals alone describe it, because it has had no job for a while.
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.grants.is_empty() && self.ended.is_empty()
     }
 
     /// Returns the number of the latest grant; see [`GrantTotals::serial`].
-    pub fn serial(&self) -> u32 {
+    pub(super) fn serial(&self) -> u32 {
         self.totals.serial
     }
 
     /// Returns what the node's record should say, or `None` if it is idle.
-    pub fn summary(&self) -> Option<GrantSummary> {
+    pub(super) fn summary(&self) -> Option<GrantSummary> {
         let mut users = BTreeMap::<&str, UserGrants>::new();
         for grant in self.grants.values() {
             let sum = users.entry(&grant.user).or_default();

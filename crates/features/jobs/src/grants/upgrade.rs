@@ -1,27 +1,31 @@
-//! Follows a detached job through the shell that waits for it on its node, its *keeper*.
+//! Follows the jobs that peermon 1.0 has started, through a rolling upgrade.
 //!
-//! The keeper has the job's ID among its arguments. When the job ends, it replaces them with the exit
-//! status, and stays for two minutes. Anybody can read arguments, so this needs neither privileges
-//! nor a way for the job to reach the daemon. See `job.sh` in `peermon run`.
+//! Such a job has no supervisor. If it is detached, a shell waits for it with the job's ID among its
+//! arguments, and then shows the exit status there for two minutes.
 
+use super::table::{Part, Sighting};
 use std::io::Read;
 use std::path::Path;
 
-/// The first words of the script of a keeper whose job has ended. The ID and the status follow.
+/// The file in which 1.0 has saved the running jobs.
+pub(super) const FILE: &str = "jobs.json";
+/// The first words of the script of a shell whose job has ended. The ID and the status follow.
 const ENDED: &str = "true peermon-exit ";
 /// The ID comes before the user's command, and so within this many bytes.
 const ARGUMENTS_BYTES_MAX: u64 = 4096;
 
-/// What a keeper's arguments say about its job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sighting {
-    Running,
-    Exited(i32),
-    /// The process has gone, is hidden, or is replacing its arguments.
-    Absent,
+/// Returns the jobs in [`FILE`].
+pub(super) fn load(state_dir: &Path) -> Vec<Part> {
+    let Ok(bytes) = std::fs::read(state_dir.join(FILE)) else {
+        return Vec::new();
+    };
+    serde_json::from_slice(&bytes).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read {FILE}; the grants in it have ended");
+        Vec::new()
+    })
 }
 
-/// Reads the arguments of the process `pid`. It blocks.
+/// Reads the arguments of the shell `pid`. It blocks.
 pub(super) fn look(root: &Path, pid: u32, job: &str) -> Sighting {
     let mut bytes = Vec::new();
     let file = std::fs::File::open(root.join(format!("proc/{pid}/cmdline")));
@@ -52,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_job_s_own_keeper_counts() {
+    fn only_the_job_s_own_shell_counts() {
         let check = |arguments: &str| interpret(&arguments.replace('|', "\0"), "run-0000000a");
         assert_eq!(check("sh|-c|eval|x|start|run-0000000a"), Sighting::Running);
         assert_eq!(

@@ -1,0 +1,70 @@
+//! The process that starts a job of `peermon run` on its node, and reports its end.
+//!
+//! ssh starts `peermon supervise ID` as the job's user. The supervisor talks to two parties:
+//!
+//! | Party | Through | Messages |
+//! | --- | --- | --- |
+//! | The client, `peermon run` | The input and output of ssh | [`client`] |
+//! | The node's daemon | An abstract Unix socket | [`daemon`] |
+//!
+//! `serve` has the course of a job. It checks the [`Spec`] and starts the command (`command`), relays
+//! its streams (`streams`), ends all its processes (`job`), and reports until the daemon has saved
+//! the outcome (`reporter`).
+
+mod cancel;
+pub mod client;
+mod command;
+pub mod daemon;
+mod family;
+pub mod frame;
+mod job;
+mod limits;
+mod process;
+mod refusal;
+mod reporter;
+mod serve;
+mod shell;
+mod spec;
+mod streams;
+
+pub use limits::Limit;
+pub use process::{ProcessId, boot_id};
+pub use spec::{Directory, Spec, Streams, TerminalSize};
+
+use std::io;
+use std::process::{Command, ExitCode, Stdio};
+
+/// The first argument of `peermon` that makes it a supervisor. The second is the job's ID.
+pub const COMMAND: &str = "supervise";
+/// The third argument of the process that outlives the login.
+const SERVING: &str = "--serve";
+/// The variable that has the job's ID in all its processes.
+const JOB_ID_VARIABLE: &str = "PEERMON_JOB_ID";
+
+/// Runs the supervisor with the arguments after [`COMMAND`].
+#[allow(clippy::print_stderr, reason = "ssh passes it to the client")]
+pub fn main(arguments: &[String]) -> ExitCode {
+    let result = match arguments {
+        [id] => hold_login(id),
+        [id, flag] if flag == SERVING => serve::run(id),
+        _ => Err(io::Error::other("only `peermon run` starts this command")),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("peermon {COMMAND}: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Starts the supervisor, and returns when that has no more use for the login. sshd keeps a session
+/// open for as long as its first process runs.
+fn hold_login(id: &str) -> io::Result<()> {
+    let mut supervisor = Command::new(std::env::current_exe()?);
+    supervisor
+        .args([COMMAND, id, SERVING])
+        .stderr(Stdio::piped());
+    let mut errors = supervisor.spawn()?.stderr.expect("it is a pipe");
+    io::copy(&mut errors, &mut io::stderr()).map(drop)
+}
