@@ -1,5 +1,7 @@
 //! Starts a daemon from the state directory of every earlier version.
 
+mod jobs;
+
 use crate::admin::fixture::start_with;
 use anyhow::{Context, Result, ensure};
 use peermon_alert::SavedState;
@@ -34,7 +36,7 @@ fn daemon_answers_from_the_state_of_every_version() -> Result<()> {
 
     for entry in fs::read_dir(FROZEN)? {
         let path = entry?.path();
-        if path.is_dir() {
+        if path.join(EXPECTED).exists() {
             check(&path).with_context(|| path.display().to_string())?;
         }
     }
