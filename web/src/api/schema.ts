@@ -314,17 +314,18 @@ export interface Responses {
       nodes: (JobUsage & {
         node: string;
         seconds: number;
-        state: "finished" | "failed" | "lost" | "cancelled" | "waiting" | "running";
+        state: "finished" | "failed" | "lost" | "cancelled" | "unknown" | "waiting" | "running";
         timeline: JobTimeline;
       })[];
       others: OtherJob[];
       start: number;
-      state: "finished" | "failed" | "lost" | "cancelled" | "waiting" | "running";
+      state: "finished" | "failed" | "lost" | "cancelled" | "unknown" | "waiting" | "running";
       timeline: JobTimeline;
       user: string;
     } & {
       differences?: ComparisonFinding[];
       unanswered: UnansweredNode[];
+      waiting?: WaitingJob | null;
       warnings: string[];
     };
     "jobs/waiting": {
@@ -728,6 +729,9 @@ export interface Responses {
     };
     "jobs/cancel": {
       cancelled: string[];
+      unanswered?: {
+        [k: string]: string;
+      };
     };
     "jobs/submit": {
       gpus: AssignedGpu[][];
@@ -738,9 +742,14 @@ export interface Responses {
     };
     "jobs/update": {
       cancelled: boolean;
+      executables?: {
+        [k: string]: string;
+      };
       failed: {
         [k: string]: string;
       };
+      silent?: string[];
+      too_old?: string[];
     };
     join: {
       contacting: string[];
@@ -1606,7 +1615,7 @@ export interface JobTotals {
   oom_kills?: number | null;
   place?: number | null;
   start: number;
-  state: "finished" | "failed" | "lost" | "cancelled" | "waiting" | "running";
+  state: "finished" | "failed" | "lost" | "cancelled" | "unknown" | "waiting" | "running";
   unused_cpu_seconds?: number | null;
   unused_memory_byte_seconds?: number | null;
   user: string;
@@ -1618,24 +1627,36 @@ export interface JobLaunch {
   name?: string;
   node_count?: number;
   nodes?: string;
+  note?: string;
   outcome?: JobOutcome | null;
+  parts?: JobPart[];
   reported?: number;
   request?: JobRequest;
+  setbacks?: JobSetback[];
   start?: number;
-  state?: "finished" | "failed" | "lost" | "cancelled" | "waiting" | "running";
+  state?: "finished" | "failed" | "lost" | "cancelled" | "unknown" | "waiting" | "running";
   submitted?: number;
   user?: string;
 }
 export interface JobOutcome {
   exit_status?: number | null;
-  kind?: "exited" | "cancelled" | "not_started" | "moved" | "unknown";
+  kind?: "exited" | "cancelled" | "not_started" | "moved" | "lost" | "unknown";
   signal?: number | null;
   text?: string;
+}
+export interface JobPart {
+  node?: string;
+  outcome?: JobOutcome | null;
+  state?: "finished" | "failed" | "lost" | "cancelled" | "unknown" | "waiting" | "running";
 }
 export interface JobRequest {
   cpus?: number;
   gpus?: number;
   memory?: number;
+}
+export interface JobSetback {
+  node?: string;
+  reason?: string;
 }
 export interface JobShare {
   held: JobRequest;
@@ -1681,6 +1702,7 @@ export interface WaitingJob {
   detail: string;
   id: string;
   name: string;
+  obstacles?: ExcludedNode[];
   place: number;
   submitted: number;
   user: string;

@@ -1,7 +1,7 @@
 // One job: advice, usage against the request, timelines and nodes.
 
 import type { ComponentChildren } from "preact";
-import { useMemo } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import type { Get } from "../../api/types";
@@ -56,26 +56,59 @@ export function JobPage({ id, user }: { id: string; user: string | null }) {
   );
 }
 
-/** Only an admin can cancel here, and only a waiting job: a running one takes its owner's login. */
+/** Only an admin can cancel here, because the browser does not know the user's account. */
 function Cancel({ job, onDone }: { job: Job; onDone: () => void }) {
   const { busy, error, run } = useAction();
-  if (job.state !== "waiting" && job.state !== "running") return null;
+  const [isAsked, setAsked] = useState(false);
+  if (!["waiting", "running", "unknown"].includes(job.state)) return null;
   const cancel = async () => {
     if (!confirm(`Cancel job ${job.id} of ${job.user}?`)) return;
-    if (await run(() => control("jobs/cancel", { ids: [job.id] }))) onDone();
+    if (!(await run(() => control("jobs/cancel", { ids: [job.id], running: true })))) return;
+    setAsked(true);
+    onDone();
   };
   return (
     <>
-      {job.state === "waiting" && mayAdminister.value && (
+      {mayAdminister.value && (
         <p>
           <button type="button" disabled={busy} onClick={cancel}>
             Cancel job
           </button>
         </p>
       )}
+      {isAsked && (
+        <p class="warn">
+          The job is not cancelled until its state says so. If that takes over 15 s, try again.
+        </p>
+      )}
       <Status loading={false} error={error} />
       <Command text={`peermon job cancel ${job.id}`} description="that cancels this job" />
     </>
+  );
+}
+
+/** What stops the job, and what became of it on each node. */
+function Reasons({ job }: { job: Job }) {
+  const { launch, waiting } = job;
+  const obstacles = waiting?.obstacles ?? [];
+  const parts = (launch?.node_count ?? 0) > 1 ? (launch?.parts ?? []) : [];
+  const setbacks = (launch?.setbacks ?? []).filter(
+    ({ node }) => !obstacles.some(({ name }) => name === node),
+  );
+  const rows = [
+    ...obstacles.map(({ name, reason }) => [name, reason]),
+    ...parts.map(({ node, state, outcome }) => [node, outcome?.text ?? state]),
+    ...setbacks.map(({ node, reason }) => [node, `not started: ${reason}`]),
+  ];
+  if (!rows.length) return null;
+  return (
+    <ul aria-label="Status on each node">
+      {rows.map(([node = "", text]) => (
+        <li>
+          <a href={nodeUrl(node)}>{node}</a>: {text}
+        </li>
+      ))}
+    </ul>
   );
 }
 
@@ -85,6 +118,7 @@ function Summary({ job }: { job: Job }) {
     User: job.user,
     State: <StateText state={job.state} />,
     Outcome: job.state === launch?.state ? launch.outcome?.text : null,
+    Status: job.waiting?.detail ?? launch?.note,
     Nodes: launch?.nodes,
     Request: formatRequest(launch?.request),
     Start: u.localTime(job.start),
@@ -100,7 +134,9 @@ function Summary({ job }: { job: Job }) {
   };
   return (
     <>
-      <p class="job-advice">{job.advice}</p>
+      <p class="job-advice">
+        <Prose text={job.advice} />
+      </p>
       {job.differences?.slice(0, DIFFERENCES_MAX).map(({ summary }) => (
         <p class="warn">
           {summary} <a href={compareUrl({ job: job.id })}>Evidence</a>
@@ -116,6 +152,7 @@ function Summary({ job }: { job: Job }) {
             </div>
           ))}
       </dl>
+      <Reasons job={job} />
       {job.others.map(({ user, start }) => (
         <p class="dim">
           Another job with this ID, of <a href={jobUrl(job.id, user)}>{user}</a>, started at{" "}

@@ -12,6 +12,7 @@ type JobRequest = NonNullable<Get["jobs"]["shares"]>[number]["held"];
 const STATE_CLASSES = {
   waiting: "",
   running: "ok",
+  unknown: "warn",
   finished: "dim",
   failed: "warn",
   cancelled: "dim",
