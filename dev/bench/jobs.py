@@ -21,6 +21,7 @@ NODES = {"n1": "127.0.0.11", "n2": "127.0.0.12", "n3": "127.0.0.13"}
 GPUS_PER_NODE = 2
 USERS = {"ada": 61001, "bob": 61002}
 BOB_JOBS = 6
+SHORT_JOBS = 40
 START_SECONDS = 120
 PROGRAMS = ["ip", "sshd", "slurmctld", "slurmd", "slurmdbd", "sbatch", "mariadbd", "mariadb"]
 
@@ -214,6 +215,20 @@ def measure(lab, submit, options):
     }
 
 
+def time_short_job(lab: Lab) -> str:
+    """Runs `true` as a job and through plain ssh, in turns. Returns a sentence with the median times."""
+    job = [lab.directory / "peermon", "run", "--quiet", "--cpus", "1", "--addresses", "--nodes", "n2", "--", "true"]
+    commands = {"job": job, "ssh": ["ssh", NODES["n2"], "true"]}
+    times: dict[str, list[float]] = {name: [] for name in commands}
+    for _ in range(SHORT_JOBS):
+        for name, command in commands.items():
+            began = time.monotonic()
+            lab.run(*command, user="ada")
+            times[name].append(1000 * (time.monotonic() - began))
+    job_time, ssh_time = (statistics.median(times[name]) for name in commands)
+    return f"A short job takes {job_time:.0f} ms, and the same command through ssh {ssh_time:.0f} ms."
+
+
 def compare(lab, options):
     prepare_machine(lab)
     results = {}
@@ -222,10 +237,13 @@ def compare(lab, options):
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(lab.stop)
             results[name] = measure(lab, start(), options)
+            if name == "peermon":
+                short_job = time_short_job(lab)
 
     print(f"| Measure | {' | '.join(results)} |\n|{' --- |' * (1 + len(results))}")
     for figure in results["peermon"]:
         print(f"| {figure} | {' | '.join(figures[figure] for figures in results.values())} |")
+    print(f"\n{short_job}")
 
 
 def main():
