@@ -15,11 +15,13 @@ pub(crate) const SSH_ERROR: i32 = 255;
 pub(crate) const UNREACHABLE_MAX: usize = 10;
 /// By default, ssh waits minutes for a host that is off, and forever for a server that hangs.
 const CONNECT_TIMEOUT: &str = "-oConnectTimeout=10";
-/// The beginnings of the errors that OpenSSH reports only before the key exchange.
-const CONNECT_ERRORS: [&str; 5] = [
+/// The beginnings of the errors for a connection that the server has closed before a session. Since
+/// 9.5, ssh may report only the second.
+const TURNED_AWAY: [&str; 2] = ["kex_exchange_identification: ", "Connection closed by "];
+/// The beginnings of the other errors that OpenSSH reports only before a session.
+const CONNECT_ERRORS: [&str; 4] = [
     "ssh: connect to host ",
     "ssh: Could not resolve hostname ",
-    "kex_exchange_identification: ",
     "banner exchange: ",
     "Connection timed out during banner exchange",
 ];
@@ -81,21 +83,46 @@ impl SshLog {
 
     /// Returns whether the server closed the connection at once, as sshd does beyond `MaxStartups`.
     pub(crate) fn was_turned_away(&self) -> bool {
-        let head = String::from_utf8_lossy(&self.head);
-        self.failed_to_connect() && head.contains("kex_exchange_identification: ")
+        self.has_line(&TURNED_AWAY) && !self.has_line(&CONNECTED)
     }
 
     /// Returns whether the messages read so far prove that the server refused the login, as for a missing account.
     pub(crate) fn was_denied(&self) -> bool {
         let head = String::from_utf8_lossy(&self.head);
-        let has = |start: &&str| head.lines().any(|line| line.starts_with(start));
-        head.contains(": Permission denied (") && !CONNECTED.iter().any(has)
+        head.contains(": Permission denied (") && !self.has_line(&CONNECTED)
     }
 
     /// Returns whether the messages read so far prove that ssh did not connect.
     pub(crate) fn failed_to_connect(&self) -> bool {
+        self.was_turned_away() || self.has_line(&CONNECT_ERRORS) && !self.has_line(&CONNECTED)
+    }
+
+    fn has_line(&self, starts: &[&str]) -> bool {
         let head = String::from_utf8_lossy(&self.head);
-        let has = |start: &&str| head.lines().any(|line| line.starts_with(start));
-        CONNECT_ERRORS.iter().any(has) && !CONNECTED.iter().any(has)
+        let mut lines = head.lines();
+        lines.any(|line| starts.iter().any(|start| line.starts_with(start)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_connection_without_a_session_was_turned_away() {
+        for (text, expected) in [
+            ("kex_exchange_identification: read: Connection reset", true),
+            ("Connection closed by 127.0.0.1 port 22", true),
+            ("Connection to n1 closed by remote host.", false),
+            ("Authenticated to n1\nConnection closed by n1", false),
+        ] {
+            let log = SshLog {
+                file: None,
+                head: text.into(),
+                is_quiet: false,
+            };
+            assert_eq!(log.was_turned_away(), expected, "{text}");
+            assert_eq!(log.failed_to_connect(), expected, "{text}");
+        }
     }
 }
