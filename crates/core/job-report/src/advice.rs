@@ -1,5 +1,6 @@
 //! Says what a job's owner should change.
 
+use crate::outcome::JobEnding;
 use crate::report::{JobNode, JobReport};
 use crate::summary::JobState;
 use peermon_model::units;
@@ -38,6 +39,14 @@ pub(crate) fn advise(job: &JobReport) -> String {
         return "The job may still wait or run, so do not start it again. Its state returns when \
                 its node answers, or is removed."
             .into();
+    }
+    if let Some(launch) = job.launch.as_ref().filter(|_| job.nodes.is_empty()) {
+        if launch.nodes.is_empty() || launch.has_ending(JobEnding::NotStarted) {
+            return "The job did not start.".into();
+        }
+        if job.state == JobState::Lost {
+            return "The job may have done some or all of its work.".into();
+        }
     }
     if job.nodes.is_empty() && job.state == JobState::Running {
         return "The job has not been sampled yet.".into();

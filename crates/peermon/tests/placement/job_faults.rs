@@ -3,11 +3,13 @@
 use super::jobs::{await_job, await_room, shell, until};
 use super::ssh_env::{OpenSsh, SshEnv};
 use super::{TIMEOUT, wait_until_eligible, with_cluster, with_openssh};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_jobs::api::{JobOutcome, JobState, UpdateJob};
 use peermon_testbed::wait_for;
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 
 /// Submits a job in the background, and returns its ID.
 fn submit(env: &SshEnv, name: &str, rest: &str) -> Result<String> {
@@ -143,6 +145,15 @@ fn job_keeps_its_grant_while_any_of_it_may_run() {
         cluster.testbed.partition(&[1])?;
         await_job(cluster, "cut", JobState::Unknown, "no answer from node-2")?;
         let mut wait = env.command(&["peermon", "job", "wait", &id]).spawn()?;
+        // Only the silent node could know this job.
+        let unrecorded = ["peermon", "job", "wait", "--json", "run-0000000a"];
+        let mut unrecorded = env.command(&unrecorded);
+        let unrecorded = unrecorded.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut unrecorded = unrecorded.spawn()?;
+        let mut errors = BufReader::new(unrecorded.stderr.take().context("no pipe")?);
+        let mut hint = String::new();
+        errors.read_line(&mut hint)?;
+        ensure!(hint.contains("no answer from node-2"), "{hint}");
 
         // Another user reports a job with the same ID.
         let forged = UpdateJob {
@@ -171,6 +182,8 @@ fn job_keeps_its_grant_while_any_of_it_may_run() {
         shell(env, "touch end")?;
         await_job(cluster, "cut", JobState::Lost, "its processes were killed")?;
         ensure!(!wait.wait()?.success());
+        let json = String::from_utf8(unrecorded.wait_with_output()?.stdout)?;
+        ensure!(json.contains("no record; check the ID"), "{json}");
         await_room(cluster, 8, 3)
     });
 }
@@ -200,6 +213,7 @@ fn each_part_has_its_outcome_and_impossible_jobs_are_refused() {
                 "cpu.cores is 4",
             ),
             ("run --wait -n 4 -- true", "waiting cannot help"),
+            ("run -q --wait=5s -C /nowhere -- true", "\n  node-1: "),
             ("run -n 2 --label role -- true", "--allow-fewer"),
             ("hostfile -n 4 hosts", "--allow-fewer"),
         ] {

@@ -75,7 +75,7 @@ struct Report {
 pub(super) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut jobs = match (args.all, &args.nodes) {
         (true, _) => select::own_active(client, output)?,
-        (false, Some(_)) => select::find(client, &args.ids)?,
+        (false, Some(_)) => select::find(client, &args.ids)?.jobs,
         (false, None) => select::require(client, &args.ids)?,
     };
     let ids = jobs.iter().map(|job| &job.id).chain(&args.ids);

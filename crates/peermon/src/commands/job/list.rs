@@ -36,12 +36,13 @@ pub(super) fn recent_table(jobs: &[JobTotals]) -> Table {
             names => names,
         };
         let request = launch.map(|launch| launch.request.to_string());
+        let time = Some(job.end.since(job.start).as_secs_f64());
         cells.extend([
             Cell::new(job.state.name()),
             text(&nodes),
             text(&request.unwrap_or_default()),
             Cell::new(format_time(job.start)),
-            Cell::new(seconds(job.end.since(job.start).as_secs_f64())),
+            Cell::optional(time.filter(|_| job.state != JobState::Unknown), seconds),
             Cell::optional(job.cpu_seconds, hours),
             used(job.allocated_cpu_seconds, job.unused_cpu_seconds),
             Cell::optional(job.memory_peak, bytes),

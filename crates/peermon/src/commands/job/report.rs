@@ -74,6 +74,7 @@ fn title(job: &JobReport) -> String {
         JobState::Finished => format!("{title} finished after {duration}."),
         JobState::Failed => format!("{title} failed after {duration}."),
         JobState::Unknown => format!("{title} is in an unknown state."),
+        JobState::Lost if job.launch.is_some() => format!("{title} is lost."),
         JobState::Lost => format!("{title} was last seen after {duration}."),
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn own_active(
 ///
 /// Fails if one is unknown.
 pub(super) fn require(api: &dyn Connection, ids: &[String]) -> Result<Vec<JobTotals>, Failure> {
-    let jobs = find(api, ids)?;
+    let jobs = find(api, ids)?.jobs;
     match ids.iter().find(|id| jobs.iter().all(|job| job.id != **id)) {
         Some(id) => Err(Failure::new(format!(
             "no record of job {id}; see `peermon job list`"
@@ -80,9 +80,9 @@ pub(super) fn require(api: &dyn Connection, ids: &[String]) -> Result<Vec<JobTot
     }
 }
 
-/// Like [`require`], without the unknown jobs. Another user can copy an ID, so the caller's own job
-/// stands for its ID alone.
-pub(super) fn find(api: &dyn Connection, ids: &[String]) -> Result<Vec<JobTotals>, Error> {
+/// Like [`require`], without the jobs that have no record. Another user can copy an ID, so the caller's own
+/// job stands for its ID alone.
+pub(super) fn find(api: &dyn Connection, ids: &[String]) -> Result<JobList, Error> {
     // Most jobs are recent, and reading all records takes longer.
     let mut jobs = list(api, ids, None)?.jobs;
     let own_name = own_name(api)?;
@@ -93,11 +93,12 @@ pub(super) fn find(api: &dyn Connection, ids: &[String]) -> Result<Vec<JobTotals
     let found = own_ids(&jobs);
     let missing = Vec::from_iter(ids.iter().filter(|id| !found.contains(*id)).cloned());
     jobs.retain(|job| found.contains(&job.id));
-    jobs.extend(list(api, &missing, Some(Timestamp(0)))?.jobs);
+    let mut older = list(api, &missing, Some(Timestamp(0)))?;
+    jobs.append(&mut older.jobs);
 
     let found = own_ids(&jobs);
     jobs.retain(|job| job.user == own_name || !found.contains(&job.id));
-    Ok(jobs)
+    Ok(JobList { jobs, ..older })
 }
 
 /// Reads again those jobs that have not ended. One of which no node has a record now stays as it was.

@@ -36,38 +36,39 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let mut jobs = match args.ids.as_slice() {
         [] => select::own_active(api, output)?,
-        ids => select::find(api, ids)?,
+        _ => Vec::new(),
     };
-    let is_unknown = |id: &&String| jobs.iter().all(|job| job.id != **id);
-    let unknown = Vec::from_iter(args.ids.iter().filter(is_unknown));
+    let mut unrecorded = look_up(api, &args.ids, &mut jobs)?;
     let mut progress = Progress::new(!args.json);
     let mut interval = POLL_INTERVALS.0;
     let mut mentioned = BTreeSet::new();
 
     loop {
-        let open = jobs.iter().filter(|job| job.state.is_active()).count();
-        if open == 0 {
+        let ended = jobs.iter().filter(|job| !job.state.is_active()).count();
+        if ended == jobs.len() && unrecorded.is_empty() {
             break;
         }
-        for job in jobs.iter().filter(|job| job.state == JobState::Unknown) {
+        let all = jobs.iter().chain(&unrecorded);
+        for job in all.filter(|job| job.state == JobState::Unknown) {
             if !job.detail.is_empty() && mentioned.insert(job.detail.clone()) {
                 progress.hide(output)?;
                 let hint = format!("Still waiting for job {}: {}.", job.id, job.detail);
                 output.hint(&sanitise(&hint))?;
             }
         }
-        progress.show(jobs.len() - open, jobs.len(), "ended", output)?;
+        progress.show(ended, jobs.len() + unrecorded.len(), "ended", output)?;
         std::thread::sleep(interval);
         interval = interval.mul_f64(1.2).min(POLL_INTERVALS.1);
 
-        match select::refresh(api, &mut jobs) {
+        let ids = Vec::from_iter(unrecorded.iter().map(|job| job.id.clone()));
+        match select::refresh(api, &mut jobs).and_then(|_| look_up(api, &ids, &mut jobs)) {
             Err(error @ (Error::Unavailable(_) | Error::TooMany(_))) => {
                 if mentioned.insert(error.to_string()) {
                     progress.hide(output)?;
                     output.hint(&sanitise(&format!("Still waiting: {error}")))?;
                 }
             }
-            result => drop(result?),
+            result => unrecorded = result?,
         }
     }
     progress.hide(output)?;
@@ -75,23 +76,56 @@ pub(super) fn run(
     if args.json {
         output.json(&jobs)?;
     }
-    conclude(&jobs, &unknown)
+    conclude(&jobs)
 }
 
-fn conclude(jobs: &[JobTotals], unknown: &[&String]) -> Result<(), Failure> {
+/// Adds the jobs with these IDs to `jobs`. Returns those that only a silent node may know.
+fn look_up(
+    api: &dyn Connection,
+    ids: &[String],
+    jobs: &mut Vec<JobTotals>,
+) -> Result<Vec<JobTotals>, Error> {
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let found = select::find(api, ids)?;
+    let silent = found.unanswered.iter().map(|node| node.node.as_str());
+    let (state, detail) = match &*Vec::from_iter(silent).join(", ") {
+        "" => (JobState::Lost, "no record; check the ID".into()),
+        nodes => (
+            JobState::Unknown,
+            format!("no record, and no answer from {nodes}"),
+        ),
+    };
+    let is_missing = |id: &&String| found.jobs.iter().all(|job| job.id != **id);
+    let missing = BTreeSet::from_iter(ids.iter().filter(is_missing));
+    let (open, lost): (Vec<_>, Vec<_>) = missing
+        .into_iter()
+        .map(|id| JobTotals {
+            id: id.clone(),
+            state,
+            detail: detail.clone(),
+            ..JobTotals::default()
+        })
+        .partition(|job| job.state.is_active());
+    jobs.extend(found.jobs.into_iter().chain(lost));
+    Ok(open)
+}
+
+fn conclude(jobs: &[JobTotals]) -> Result<(), Failure> {
     let failed = jobs.iter().filter(|job| job.state != JobState::Finished);
-    let describe =
-        |job: &JobTotals| sanitise(&format!("  {} ({}): {}", job.id, job.name, job.detail));
-    let missing =
-        |id| format!("  {id}: no record; check the ID, and that the node which submitted it runs");
-    let lines = Vec::from_iter(failed.map(describe).chain(unknown.iter().map(missing)));
+    let describe = |job: &JobTotals| match &*job.name {
+        "" => sanitise(&format!("  {}: {}", job.id, job.detail)),
+        name => sanitise(&format!("  {} ({name}): {}", job.id, job.detail)),
+    };
+    let lines = Vec::from_iter(failed.map(describe));
     if lines.is_empty() {
         return Ok(());
     }
     Err(Failure::new(format!(
         "{} of {} jobs did not succeed:\n{}",
         lines.len(),
-        jobs.len() + unknown.len(),
+        jobs.len(),
         lines.join("\n")
     )))
 }

@@ -198,6 +198,9 @@ impl Accounting {
     /// Returns the job's last report, in which `rest` is the outcome on the nodes that have none.
     pub(super) fn last_report(&self, rest: &JobOutcome) -> Option<UpdateJob> {
         let mut report = self.report();
+        if self.started.is_none() {
+            report.seconds = self.age().as_secs_f64();
+        }
         report.failed += self.holding.len() as u32;
         report
             .parts

@@ -14,9 +14,10 @@ use crate::selection::{
 use crate::signals;
 use peermon_api::gpus::AssignedGpu;
 use peermon_api::{
-    BestNode, BestQuery, BestResponse, Connection, ConnectionExt, Error, NodeView, NodesQuery,
+    BestNode, BestQuery, BestResponse, Connection, ConnectionExt, Error, ExcludedNode, NodeView,
+    NodesQuery,
 };
-use peermon_jobs::api::{JobOutcome, SubmitJob, Turn, TurnState, UpdatedJob};
+use peermon_jobs::api::{JobOutcome, ListWaiting, SubmitJob, Turn, TurnState, UpdatedJob};
 use peermon_node::turns::NO_SUPERVISOR;
 use peermon_supervisor::Spec;
 use signal_hook::iterator::Signals;
@@ -304,9 +305,11 @@ impl<'a> Placement<'a> {
         response.left_out.retain(|node| self.is_allowed(&node.name));
         let n = self.query.n;
         Failure::new(match response.best.len() {
+            _ if self.waits && response.left_out.is_empty() => format!(
+                "waiting cannot help: the job needs {n} nodes, and there are fewer; see `peermon nodes`"
+            ),
             _ if self.waits => format!(
-                "waiting cannot help: too few nodes could ever take a job that needs {}; ask for less, \
-                 or see `peermon nodes`\n{}",
+                "waiting cannot help: the job needs {}, and these nodes could never take it:\n{}",
                 self.describe_request(record),
                 list_exclusions(&response.left_out)
             ),
@@ -378,7 +381,7 @@ impl<'a> Placement<'a> {
                     "gave up waiting for {} after {}\n{}",
                     self.describe_request(record),
                     seconds(record.age().as_secs_f64()),
-                    self.describe_shortage()
+                    self.describe_shortage(record)
                 )));
             }
             let pause = Duration::try_from_secs_f64(turn.retry_after).unwrap_or(RETRY_PAUSE);
@@ -408,15 +411,27 @@ impl<'a> Placement<'a> {
         Ok(response)
     }
 
-    fn describe_shortage(&self) -> String {
+    fn describe_shortage(&self, record: &Accounting) -> String {
         match self.explain() {
             Ok(response) if response.best.is_empty() => describe_exclusions(&response),
             Ok(response) if response.best.len() < self.query.n => {
                 format!("only {} eligible", response.best.len())
             }
-            Ok(_) => "other jobs have their turn first; see `peermon job list`".into(),
+            Ok(_) => match self.obstacles(record) {
+                nodes if nodes.is_empty() => {
+                    "other jobs have their turn first; see `peermon job list`".into()
+                }
+                nodes => list_exclusions(&nodes),
+            },
             Err(error) => error.to_string(),
         }
+    }
+
+    /// Returns the nodes that the waiting job cannot use, with the reasons.
+    fn obstacles(&self, record: &Accounting) -> Vec<ExcludedNode> {
+        let waiting = self.api.call(&ListWaiting {}).unwrap_or_default().jobs;
+        let own = waiting.into_iter().find(|job| job.id == record.id());
+        own.map(|job| job.obstacles).unwrap_or_default()
     }
 
     /// Returns a text such as `2 nodes with 1 GPU, 1 CPU`.
