@@ -3,7 +3,7 @@
 use crate::client::Cancellation;
 use crate::family::{self, GRACE, KILL_INTERVAL, KILL_TIME};
 use crate::process::{self, Stat};
-use crate::{COMMAND, JOB_ID_VARIABLE, SERVING};
+use crate::{COMMAND, JOB_ID_VARIABLE};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -62,7 +62,7 @@ pub(crate) fn run(ids: Vec<String>) -> BTreeMap<String, Cancellation> {
 fn supervised_job(pid: Pid) -> Option<String> {
     let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
     match Vec::from_iter(arguments.split('\0'))[..] {
-        [_, COMMAND, id, SERVING, ""] => Some(id.into()),
+        [_, COMMAND, id, ""] => Some(id.into()),
         _ => None,
     }
 }

@@ -32,21 +32,20 @@ pub use process::{ProcessId, boot_id};
 pub use spec::{Directory, Spec, Streams, TerminalSize};
 
 use std::io;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// The first argument of `peermon` that makes it a supervisor. The second is the job's ID.
 pub const COMMAND: &str = "supervise";
-/// The third argument of the process that outlives the login.
-const SERVING: &str = "--serve";
 /// The variable that has the job's ID in all its processes.
 const JOB_ID_VARIABLE: &str = "PEERMON_JOB_ID";
 
-/// Runs the supervisor with the arguments after [`COMMAND`].
+/// Runs the supervisor with the arguments after [`COMMAND`]. The process must have only one thread.
 #[allow(clippy::print_stderr, reason = "ssh passes it to the client")]
 pub fn main(arguments: &[String]) -> ExitCode {
     let result = match arguments {
-        [id] => hold_login(id),
-        [id, flag] if flag == SERVING => serve::run(id),
+        [id] => start(id),
         _ => Err(io::Error::other("only `peermon run` starts this command")),
     };
     match result {
@@ -58,13 +57,25 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
 }
 
-/// Starts the supervisor, and returns when that has no more use for the login. sshd keeps a session
-/// open for as long as its first process runs.
-fn hold_login(id: &str) -> io::Result<()> {
-    let mut supervisor = Command::new(std::env::current_exe()?);
-    supervisor
-        .args([COMMAND, id, SERVING])
-        .stderr(Stdio::piped());
-    let mut errors = supervisor.spawn()?.stderr.expect("it is a pipe");
-    io::copy(&mut errors, &mut io::stderr()).map(drop)
+/// Runs the supervisor in a new process, and returns in this one when that has no more use for the
+/// login. sshd keeps a session open for as long as its first process runs.
+fn start(id: &str) -> io::Result<()> {
+    let (mut errors, writer) = io::pipe()?;
+    // SAFETY: the process has one thread, so the child may do anything.
+    #[expect(unsafe_code, reason = "executing this program again takes 8 ms")]
+    let child = unsafe { libc::fork() };
+    match child {
+        -1 => Err(io::Error::last_os_error()),
+        0 => {
+            rustix::stdio::dup2_stderr(&writer)?;
+            drop((errors, writer));
+            serve::run(id)
+        }
+        _ => {
+            drop(writer);
+            // The signal goes to every process with a supervisor's arguments.
+            signal_hook::flag::register(cancel::SIGNAL.as_raw(), Arc::<AtomicBool>::default())?;
+            io::copy(&mut errors, &mut io::stderr()).map(drop)
+        }
+    }
 }
