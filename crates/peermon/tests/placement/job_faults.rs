@@ -58,8 +58,13 @@ fn check_jobs_outlast_failing_logins(version: OpenSsh) {
             "sshd has blocked the address: {log}"
         );
 
+        let logins = log.matches("Accepted publickey").count();
+        shell(env, &format!("peermon job wait {}", job(12)?))?;
+        let log = env.read("node-1.log")?;
+        assert_eq!(log.matches("Accepted publickey").count(), logins, "{log}");
+
         env.stop_server(0);
-        let id = submit(env, "late", "-- true")?;
+        let id = submit(env, "late", "--ssh-option=-oControlPath=none -- true")?;
         env.restart_server(0)?;
         shell(env, &format!("peermon job wait {id}"))?;
         let job = await_job(cluster, "late", JobState::Finished, "exit 0")?;

@@ -263,6 +263,7 @@ impl Canceller<'_> {
         let route = Route {
             host,
             options: self.args.ssh_option.clone(),
+            is_shared: false,
             executable: None,
         };
         let mut login = route

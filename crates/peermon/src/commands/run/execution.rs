@@ -303,6 +303,7 @@ impl<'a, 'b> Execution<'a, 'b> {
         let route = Route {
             host,
             options,
+            is_shared: args.detach,
             executable: part.target.executable.clone(),
         };
         let id = record.id().into();

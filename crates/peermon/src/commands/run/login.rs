@@ -2,7 +2,7 @@
 //!
 //! Only that answer counts as a login. Whatever ssh prints or returns before it, nothing of a job has run.
 
-use super::{environment, remote};
+use super::{environment, remote, sharing};
 use crate::commands::ssh::describe_spawn_error;
 use crate::ssh_log::SSH_ERROR;
 use peermon_supervisor::client::GREETING;
@@ -53,6 +53,8 @@ pub(in crate::commands) struct Route {
     pub(in crate::commands) host: String,
     /// The user's arguments for ssh.
     pub(in crate::commands) options: Vec<String>,
+    /// Whether other jobs may use the same connection.
+    pub(in crate::commands) is_shared: bool,
     /// The path of peermon that the node has named.
     pub(in crate::commands) executable: Option<String>,
 }
@@ -180,7 +182,12 @@ impl Route {
         input: Stdio,
         stopper: &Stopper,
     ) -> Result<Ssh, LoginError> {
-        let mut ssh = ssh_command(self.options.iter().filter(|option| *option != "-n"));
+        let sharing = match self.is_shared && !has_forwarding(&self.options) {
+            true => sharing::arguments(&self.host, &self.options),
+            false => Vec::new(),
+        };
+        let options = self.options.iter().filter(|option| *option != "-n");
+        let mut ssh = ssh_command(options.chain(&sharing));
         ssh.arg("-T")
             .args(OVERRIDES.map(|setting| format!("-o{setting}")));
         ssh.arg(match has_forwarding(&self.options) {
@@ -306,5 +313,7 @@ pub(super) fn jittered(pause: Duration) -> Duration {
 
 fn significant_lines(messages: &str) -> impl Iterator<Item = &str> {
     let lines = messages.lines().map(str::trim);
-    lines.filter(|line| !line.is_empty() && !line.starts_with("debug"))
+    // If a shared connection fails, ssh goes on with one of its own.
+    let is_aside = |line: &str| ["debug", "mux_client"].iter().any(|t| line.starts_with(t));
+    lines.filter(move |line| !line.is_empty() && !is_aside(line))
 }

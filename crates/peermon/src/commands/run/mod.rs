@@ -5,7 +5,7 @@
 //! | Take what the job needs from the shell | `surroundings`, `environment` |
 //! | Get its nodes, and wait for them | `targets`, `background` |
 //! | Start and follow it | `execution`, `accounting`, `printer`, `terminal` |
-//! | Talk to one node | `session`; `login`, `remote` and `supervised`; for `--no-job`, `plain` and `guard` |
+//! | Talk to one node | `session`; `login`, `sharing`, `remote` and `supervised`; for `--no-job`, `plain` and `guard` |
 
 mod accounting;
 mod background;
@@ -17,6 +17,7 @@ mod plain;
 mod printer;
 mod remote;
 mod session;
+mod sharing;
 mod supervised;
 mod surroundings;
 pub(super) mod targets;
