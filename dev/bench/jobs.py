@@ -21,7 +21,7 @@ NODES = {"n1": "127.0.0.11", "n2": "127.0.0.12", "n3": "127.0.0.13"}
 GPUS_PER_NODE = 2
 USERS = {"ada": 61001, "bob": 61002}
 BOB_JOBS = 6
-SHORT_JOBS = 40
+SHORT_JOBS = 100
 START_SECONDS = 120
 PROGRAMS = ["ip", "sshd", "slurmctld", "slurmd", "slurmdbd", "sbatch", "mariadbd", "mariadb"]
 

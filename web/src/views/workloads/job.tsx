@@ -12,7 +12,7 @@ import type { Line } from "../../components/panels/types";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
 import { compareUrl } from "../compare";
-import { formatCpus, formatRequest, jobUrl, StateText, Usage } from "./parts";
+import { formatCpus, formatRequest, formatTime, jobUrl, StateText, Usage } from "./parts";
 
 type Job = Get["jobs/report"];
 
@@ -102,7 +102,7 @@ function Reasons({ job }: { job: Job }) {
   ];
   if (!rows.length) return null;
   return (
-    <ul aria-label="Status on each node">
+    <ul class="job-reasons" aria-label="Status on each node">
       {rows.map(([node = "", text]) => (
         <li>
           <a href={nodeUrl(node)}>{node}</a>: {text}
@@ -122,7 +122,7 @@ function Summary({ job }: { job: Job }) {
     Nodes: launch?.nodes,
     Request: formatRequest(launch?.request),
     Start: u.localTime(job.start),
-    Time: u.seconds(job.end - job.start),
+    Time: formatTime(job),
     "Mean CPUs": <Usage used={job.cpus} limit={job.cpu_limit} format={formatCpus} />,
     "Peak memory": <Usage used={job.memory_peak} limit={job.memory_limit} format={u.bytes} />,
     GPUs: job.gpus,

@@ -8,7 +8,7 @@ import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../componen
 import { navigate, route } from "../../dom";
 import * as u from "../../units";
 import { JobPage } from "./job";
-import { formatRequest, JOB_STATES, jobUrl, StateText, Usage } from "./parts";
+import { formatRequest, formatTime, JOB_STATES, jobUrl, StateText, Usage } from "./parts";
 import "./workloads.css";
 
 type Job = Get["jobs"]["jobs"][number];
@@ -158,7 +158,7 @@ function cells(job: Job) {
     job.launch ? job.launch.nodes || u.DASH : u.count(job.nodes, "node"),
     formatRequest(job.launch?.request) || u.DASH,
     u.localTime(job.start),
-    u.seconds(job.end - job.start),
+    formatTime(job),
     <Usage used={job.cpu_seconds} limit={job.allocated_cpu_seconds} format={hours} />,
     u.optional(job.memory_peak, u.bytes),
     <span class={job.oom_kills ? "warn" : ""}>{u.optional(job.oom_kills, u.integer)}</span>,

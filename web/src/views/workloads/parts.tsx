@@ -30,6 +30,10 @@ export const formatRequest = ({ gpus, cpus, memory }: JobRequest = {}) =>
 export const jobUrl = (id: string, user?: string) =>
   `#/jobs/${encodeURIComponent(id)}${user ? `?${new URLSearchParams({ user })}` : ""}`;
 
+/** Formats how long a job has waited or run. Its silent node has not said. */
+export const formatTime = (job: { state: JobState; start: number; end: number }): string =>
+  job.state === "unknown" ? "–" : u.seconds(job.end - job.start);
+
 /** Formats a number of CPUs as the daemon's advice does. */
 export const formatCpus = (cpus: number) =>
   String(Number(cpus.toFixed(cpus < 0.1 ? 2 : cpus < 10 ? 1 : 0)));
