@@ -41,7 +41,8 @@ pub(crate) fn advise(job: &JobReport) -> String {
             .into();
     }
     if let Some(launch) = job.launch.as_ref().filter(|_| job.nodes.is_empty()) {
-        if launch.nodes.is_empty() || launch.has_ending(JobEnding::NotStarted) {
+        let was_placed = !launch.nodes.is_empty() || launch.has_ending(JobEnding::Exited);
+        if !was_placed || launch.has_ending(JobEnding::NotStarted) {
             return "The job did not start.".into();
         }
         if job.state == JobState::Lost {
