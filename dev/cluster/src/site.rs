@@ -4,8 +4,8 @@ use crate::{Event, Site, elapsed};
 use parking_lot::Mutex;
 use peermon_model::{Sample, vitals};
 use peermon_platform::{BoxFuture, HttpRequest};
-use peermon_scenario::Scenario;
 use peermon_scenario::record::{Notification, NotifiedAlert, Record};
+use peermon_scenario::{FaultKind, Scenario};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -78,8 +78,20 @@ impl ScenarioSite {
             Ok(delay) => delay,
             Err(status) => return respond(status, Vec::new(), 0),
         };
+        let alerts = NotifiedAlert::parse_all(body);
+        let failure = self.scenario.faults_at(time).find(|kind| {
+            let mut alerts = alerts.iter().flatten();
+            alerts.any(|alert| kind.fails_alert(receiver, &alert.labels))
+        });
+        if let Some(FaultKind::ReceiverFailsOn { status, .. }) = failure {
+            return match status {
+                Some(status) => respond(*status, Vec::new(), 0),
+                None => Box::pin(std::future::pending()),
+            };
+        }
+
         let mut record = self.record.lock();
-        match NotifiedAlert::parse_all(body) {
+        match alerts {
             // The daemon probes a receiver's front page.
             _ if receiver.is_empty() => {}
             Ok(alerts) => record.notifications.push(Notification {

@@ -15,12 +15,13 @@ impl Scenario {
     /// Returns whether the schedule is within the failure budget:
     ///
     /// 1. No disturbances overlap. Edits, and faults of targets and receivers, are not disturbances.
-    /// 2. While any node runs, each job has a running poller and each receiver a running sender.
+    /// 2. While any node runs, each job has a running poller and each running receiver a sender.
     /// 3. If all nodes stop, the last ones keep their disks and return no later than the others.
     /// 4. No partition cuts nodes off from the targets but leaves them the receivers, or most members.
     pub fn is_within_budget(&self) -> bool {
         let lacks_nodes = self.when(|time| {
-            self.has_running_node(time) && !(self.has_pollers(time) && self.has_senders(time))
+            let can_send = self.has_senders(time) || !self.do_receivers_run(time);
+            self.has_running_node(time) && !(self.has_pollers(time) && can_send)
         });
         let outages = self.when(|time| !self.has_running_node(time)).spans();
         !self.has_overlapping_disturbances()
@@ -37,7 +38,6 @@ impl Scenario {
         self.faults_at(time).any(|kind| {
             let FaultKind::Partition {
                 nodes,
-                cuts_receivers,
                 cuts_targets: true,
                 ..
             } = kind
@@ -48,7 +48,8 @@ impl Scenario {
             let members = self
                 .all_nodes()
                 .filter(|node| self.is_expected(*node, time));
-            !cuts_receivers || 2 * running.count() > members.count()
+            nodes.iter().any(|node| self.reaches_receivers(*node, time))
+                || 2 * running.count() > members.count()
         })
     }
 

@@ -1,5 +1,6 @@
 //! What can go wrong, or be changed, in a scenario.
 
+use crate::record::Labels;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
@@ -64,6 +65,14 @@ pub enum FaultKind {
     /// `receiver` takes `delay` seconds to answer. Keep it below the 15 s after which a sender gives up and sends
     /// again, which the oracle reports as a duplicate.
     ReceiverSlow { receiver: String, delay: u32 },
+    /// `receiver` fails each message that has the alert of `rule` about `server-1`. It answers with `status`, or without
+    /// one not at all.
+    ReceiverFailsOn {
+        receiver: String,
+        rule: String,
+        #[serde(default)]
+        status: Option<u16>,
+    },
 }
 
 fn service_unavailable() -> u16 {
@@ -187,11 +196,26 @@ impl FaultKind {
     /// Returns the receiver that the fault concerns.
     pub fn receiver(&self) -> Option<&str> {
         match self {
-            Self::ReceiverDown { receiver, .. } | Self::ReceiverSlow { receiver, .. } => {
-                Some(receiver)
-            }
+            Self::ReceiverDown { receiver, .. }
+            | Self::ReceiverSlow { receiver, .. }
+            | Self::ReceiverFailsOn { receiver, .. } => Some(receiver),
             _ => None,
         }
+    }
+
+    /// Returns the rule whose alert a receiver fails on.
+    pub fn failed_rule(&self) -> Option<&str> {
+        match self {
+            Self::ReceiverFailsOn { rule, .. } => Some(rule),
+            _ => None,
+        }
+    }
+
+    /// Returns whether it makes `receiver` fail the messages that have the alert with `labels`.
+    pub fn fails_alert(&self, receiver: &str, labels: &Labels) -> bool {
+        let has = |name: &str, value: &str| labels.get(name).is_some_and(|own| own == value);
+        matches!(self, Self::ReceiverFailsOn { receiver: name, rule, .. }
+            if name == receiver && has("alertname", rule) && has("instance", "server-1"))
     }
 
     /// Returns whether it is a partition, in one direction or both.

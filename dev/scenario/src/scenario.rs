@@ -23,6 +23,9 @@ pub struct Scenario {
     /// The nodes with the label `ephemeral=true`.
     #[serde(default)]
     pub ephemeral: Vec<usize>,
+    /// The node on whose machine the receivers run, as a mail relay may. Without one, they have a machine of their own.
+    #[serde(default)]
+    pub receiver_host: Option<usize>,
     /// The time between scrapes, and by default between evaluations of rules.
     pub interval: u32,
     /// A shorter time between evaluations of rules. The oracle's bounds still follow from `interval`.
@@ -210,7 +213,8 @@ impl Scenario {
         let pollers = self.jobs.iter().flat_map(|job| &job.pollers);
         let senders = self.receivers.iter().flat_map(|receiver| &receiver.senders);
         let named = self.faults.iter().flat_map(|fault| fault.kind.nodes());
-        for node in pollers.chain(senders).chain(named).chain(&self.ephemeral) {
+        let special = self.ephemeral.iter().chain(&self.receiver_host);
+        for node in pollers.chain(senders).chain(named).chain(special) {
             ensure!(self.all_nodes().contains(node), "there is no node {node}");
         }
         let local = self.job(NODE_JOB).map_or(0, |job| job.targets);
@@ -297,7 +301,9 @@ impl Scenario {
                 "there is no receiver {name}"
             );
         }
-        kind.rule().map_or(Ok(()), |name| self.check_rule(name))
+        kind.rule()
+            .or(kind.failed_rule())
+            .map_or(Ok(()), |name| self.check_rule(name))
     }
 }
 

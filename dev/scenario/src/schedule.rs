@@ -54,9 +54,23 @@ impl Scenario {
         losses.max().unwrap_or(0)
     }
 
-    /// Returns whether the network connects `node` with the receivers.
+    /// Returns whether the receivers run, and the network connects `node` with them.
     pub fn reaches_receivers(&self, node: usize, time: u32) -> bool {
-        !self.faults_at(time).any(|kind| matches!(kind, FaultKind::Partition { nodes, cuts_receivers: true, .. } if nodes.contains(&node)))
+        match self.receiver_host {
+            Some(host) => {
+                self.do_receivers_run(time)
+                    && !self.is_cut(node, host, time)
+                    && !self.is_cut(host, node, time)
+            }
+            None => !self.faults_at(time).any(|kind| matches!(kind, FaultKind::Partition { nodes, cuts_receivers: true, .. } if nodes.contains(&node))),
+        }
+    }
+
+    /// Returns whether the machine of the receivers is on. It stays on while only its daemon is killed.
+    pub(crate) fn do_receivers_run(&self, time: u32) -> bool {
+        self.receiver_host.is_none_or(|host| {
+            self.is_running(host, time) || self.has_fault(host, NodeFault::Kill, time)
+        })
     }
 
     /// Returns whether the network connects `node` with the targets that have the number `target`.

@@ -26,6 +26,52 @@ pub(super) fn add(scenario: &mut Scenario, scale: &Scale, random: &mut Random) {
     scenario.faults.sort_by_key(|fault| fault.at);
 }
 
+/// Adds faults that chance would seldom put where a page depends on one node, or on one alert.
+pub(super) fn add_at_weak_spots(scenario: &mut Scenario, scale: &Scale, random: &mut Random) {
+    let [_, usual_max, long_max] = scale.faults;
+    let first = scale.duration / 12;
+    let last = scale.duration - scale.quiet_end - long_max - 1;
+    let outage = |random: &mut Random| {
+        let seconds = random.integer(usual_max..=long_max);
+        (random.integer(first..=last), seconds)
+    };
+
+    if let Some(host) = scenario.receiver_host.filter(|_| random.chance(0.7)) {
+        let (at, seconds) = outage(random);
+        let fault = *random.pick(&[NodeFault::Crash, NodeFault::Crash, NodeFault::Suspend]);
+        try_to_add(scenario, scale, vec![of_node(host, fault, at, seconds)]);
+    }
+
+    let lone = scenario.jobs.iter().find(|job| job.pollers.len() == 1);
+    if let Some(job) = lone.filter(|_| random.chance(0.7)) {
+        // An office loses its uplink, and one of its services fails meanwhile.
+        let (at, seconds) = outage(random);
+        let cut = FaultKind::Partition {
+            nodes: job.pollers.clone(),
+            cuts_receivers: true,
+            cuts_targets: false,
+            keeps_targets: Vec::new(),
+        };
+        let failure = FaultKind::TargetDown {
+            job: job.name.clone(),
+            target: 1,
+        };
+        let faults = [(at, seconds, cut), (at + 20, seconds - 40, failure)];
+        let faults = faults.map(|(at, seconds, kind)| Fault { at, seconds, kind });
+        try_to_add(scenario, scale, faults.into());
+    }
+
+    if random.chance(0.2) {
+        let kind = FaultKind::ReceiverFailsOn {
+            receiver: scenario.receivers[0].name.clone(),
+            rule: random.pick(&scenario.alerts).name.clone(),
+            status: *random.pick(&[Some(400), Some(429), Some(500), Some(502), None]),
+        };
+        let (at, seconds) = (first, last + long_max - first);
+        try_to_add(scenario, scale, vec![Fault { at, seconds, kind }]);
+    }
+}
+
 fn try_to_add(scenario: &mut Scenario, scale: &Scale, faults: Vec<Fault>) -> bool {
     let quiet = scale.duration - scale.quiet_end..scale.duration;
     let is_in_time = faults

@@ -48,7 +48,7 @@ const FULL: Scale = Scale {
     duration: 3900,
     quiet_end: 1200,
     nodes: &[1, 2, 2, 2, 2, 3, 3, 3, 4, 4, 4, 4, 5, 6, 7, 8],
-    intervals: &[15, 15, 15, 30, 30, 60],
+    intervals: &[15, 15, 15, 15, 30, 30, 60, 120],
     scrape_durations: &[0, 0, 0, 2, 5, 8],
     windows: &[60, 300, 300, 300, 600, 1800, 3600],
     holds: &[0, 0, 0, 60, 120, 120, 300, 300, 600, 900],
@@ -101,6 +101,7 @@ impl Scenario {
             duration: scale.duration,
             is_strict: false,
             ephemeral: Vec::new(),
+            receiver_host: None,
             queries: Vec::new(),
             route: route(scale, random),
             faults: Vec::new(),
@@ -110,7 +111,13 @@ impl Scenario {
             inhibitions: Vec::new(),
             jobs: jobs(nodes, random),
         };
+        if length == Length::Full {
+            add_weak_spots(&mut scenario, random);
+        }
         rules::add(&mut scenario, scale, random);
+        if length == Length::Full {
+            faults::add_at_weak_spots(&mut scenario, scale, random);
+        }
         faults::add(&mut scenario, scale, random);
 
         let grammar = grammar(&scenario, scale);
@@ -198,6 +205,20 @@ fn receivers(nodes: usize, random: &mut Random) -> Vec<Receiver> {
             senders: placement(nodes, random),
         })
         .into()
+}
+
+/// Sometimes puts the receivers on a member, or leaves a job only one poller, as in a small site.
+fn add_weak_spots(scenario: &mut Scenario, random: &mut Random) {
+    if scenario.nodes == 1 {
+        return;
+    }
+    if random.chance(0.25) {
+        scenario.receiver_host = some_of(scenario.nodes, 1, random).pop();
+    }
+    if random.chance(0.25) {
+        let job = random.integer(0..=1) as usize;
+        scenario.jobs[job].pollers = some_of(scenario.nodes, 1, random);
+    }
 }
 
 fn jobs(nodes: usize, random: &mut Random) -> Vec<Job> {
@@ -322,7 +343,8 @@ mod tests {
                 assert_eq!(Scenario::parse(&scenario.to_toml()).unwrap(), scenario);
                 kinds.extend(scenario.faults.iter().map(|fault| fault.kind.name()));
             }
-            assert_eq!(kinds.len(), 24, "{kinds:?}");
+            let count = if length == Length::Full { 25 } else { 24 };
+            assert_eq!(kinds.len(), count, "{kinds:?}");
         }
     }
 }

@@ -68,6 +68,7 @@ impl Soak {
             duration: self.duration.saturating_add(SHORT.quiet_end),
             is_strict: false,
             ephemeral: Vec::new(),
+            receiver_host: None,
             queries: Vec::new(),
             route: route(&SHORT, random),
             faults: Vec::new(),

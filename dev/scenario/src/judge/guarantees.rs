@@ -182,7 +182,9 @@ impl Promise<'_> {
         let mut senders = scenario
             .all_nodes()
             .filter(|node| scenario.can_send(*node, self.receiver, time));
+        let fails = |kind: &FaultKind| kind.fails_alert(&self.receiver.name, self.about.labels);
         scenario.receiver_delay(&self.receiver.name, time) == Ok(0)
+            && !scenario.faults_at(time).any(fails)
             && senders.any(|node| {
                 let nodes = scenario.callable_by(node, time);
                 let mut targets = self.expected.inputs.targets.iter();

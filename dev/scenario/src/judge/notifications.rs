@@ -195,7 +195,9 @@ impl<'a> Delivery<'a> {
         }
 
         let allowed = scenario.message_delay_max();
-        let undeliverable = scenario.undeliverable(&expected.inputs, receiver);
+        let undeliverable = scenario
+            .undeliverable(&expected.inputs, receiver)
+            .or(&scenario.during(|kind| kind.fails_alert(&receiver.name, labels)));
         let pauses = undeliverable.or(&expected.hindered).or(&expected.unknown);
         let unheard = pauses
             .and(&scenario.during(|kind| kind.moves_work() || kind.hinders_calls()))
@@ -242,7 +244,8 @@ impl<'a> Delivery<'a> {
     }
 
     /// Reports each `lost-page`: a condition has lasted for twice its `for`, the message's deadline and
-    /// [`LATE_MAX`], and neither it nor a fault of monitoring is paged. Hindered calls are no excuse.
+    /// [`LATE_MAX`], and neither it nor a fault of monitoring is paged. Hindered calls are no excuse. If the receiver
+    /// was out of reach until the condition ended, it must be told afterwards.
     fn check_pages(&self, promise: &Promise<'_>, report: &mut Report<'_>) {
         if report.strictness.standard == Standard::Guarantees {
             return;
@@ -252,7 +255,8 @@ impl<'a> Delivery<'a> {
         let pageable = self.expected.condition.without(&self.muted.may);
         let possible = self.expected.firing.may.widen(self.scenario.interval, 0);
         for span in pageable.without(&self.expected.unreadable).spans() {
-            let due = deadline.due(span.start + 2 * self.expected.rule.hold);
+            let fired = span.start + 2 * self.expected.rule.hold;
+            let due = deadline.due(fired);
             // A daemon can see the condition, and also its end, before every reference server has.
             let last_before = self.mentions.iter().rfind(|(time, _)| *time < span.start);
             let is_paged_early = last_before.is_some_and(|(time, alert)| {
@@ -260,13 +264,17 @@ impl<'a> Delivery<'a> {
                     |episode: &Range<u32>| episode.contains(time) && episode.contains(&span.start);
                 alert.is_firing && possible.spans().iter().any(has_both)
             });
-            let is_page =
-                |(time, alert): &Mention<'_>| alert.is_firing && (span.start..=due).contains(time);
+            let is_page = |(time, alert): &Mention<'_>| {
+                let is_late_report = *time >= span.end && alert.starts_at < span.end.into();
+                (alert.is_firing || is_late_report) && (span.start..=due).contains(time)
+            };
+            let is_owed =
+                due < span.end || (fired + allowed < span.end && self.is_kept(span.start..due + 1));
             let is_paged = is_paged_early
                 || promise.is_firing(due)
                 || self.mentions.iter().any(is_page)
                 || promise.problems.overlaps(span.start..due + 1);
-            if due < span.end && !is_paged {
+            if is_owed && !is_paged {
                 let detail = format!(
                     "by {due} s, {} is told neither of its condition nor of a problem",
                     self.receiver
@@ -274,6 +282,23 @@ impl<'a> Delivery<'a> {
                 report.add("lost-page", self.about, span.start, detail);
             }
         }
+    }
+
+    /// Returns whether an episode that could not be sent must still be owed at the end of `span`: it is not muted, its rule
+    /// is not removed, and no node loses its disk or stays away with it.
+    fn is_kept(&self, span: Range<u32>) -> bool {
+        let scenario = self.scenario;
+        let removal = FaultKind::RuleRemoved {
+            rule: self.expected.rule.name.clone(),
+        };
+        span.end <= scenario.duration
+            && !self.muted.may.overlaps(span.clone())
+            && !scenario
+                .faults_in(span.clone())
+                .any(|kind| *kind == removal)
+            && scenario.all_nodes().all(|node| {
+                scenario.keeps_disk(node, span.clone()) && scenario.is_running(node, span.end)
+            })
     }
 
     /// Alertmanager sends no alert that ends within the group wait, or is muted whenever its group is sent.

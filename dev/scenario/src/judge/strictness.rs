@@ -32,11 +32,13 @@ impl Strictness {
         let disturbed = scenario.disturbed();
         let first = scenario.faults.iter().map(|fault| fault.at).min();
         let last = disturbed.spans().last().map_or(0, |span| span.end);
+        // The search for the alert that a receiver fails on delays the others, and changes their messages.
+        let needs_search = (scenario.faults.iter()).any(|fault| fault.kind.failed_rule().is_some());
         let standard = if scenario.is_strict {
             Standard::Exact
         } else if !scenario.is_within_budget() {
             Standard::Guarantees
-        } else if disturbed.spans().is_empty() {
+        } else if disturbed.spans().is_empty() && !needs_search {
             Standard::Exact
         } else {
             Standard::NoHarm

@@ -180,14 +180,18 @@ fn stopped(scenario: &Scenario, node: usize) -> Bounds {
 }
 
 /// Returns when `node` is missed by a side that has at least half of all nodes, and that can
-/// tell every receiver.
+/// tell every receiver, or will once the stopped node is back with the receivers.
 fn missed(scenario: &Scenario, node: usize) -> Periods {
     let is_missed_by = |side: Vec<usize>, time| {
         let can_send = scenario.receivers.iter().all(|receiver| {
             side.iter()
                 .any(|sender| scenario.can_send(*sender, receiver, time))
         });
-        !side.contains(&node) && side.len() >= scenario.nodes.div_ceil(2) && can_send
+        let has_receivers =
+            scenario.receiver_host == Some(node) && !scenario.do_receivers_run(time);
+        !side.contains(&node)
+            && side.len() >= scenario.nodes.div_ceil(2)
+            && (can_send || has_receivers)
     };
     // One of two nodes that starts alone waits for the other, which may be booting too.
     let waiting = scenario

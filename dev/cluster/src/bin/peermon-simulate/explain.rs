@@ -196,16 +196,15 @@ fn keep_only(scenario: &mut Scenario, subject: &str) {
         .retain(|inhibition| inhibition.target == subject);
     scenario.alerts.retain(|rule| {
         rule.name == subject
+            || (scenario.faults.iter()).any(|fault| fault.kind.failed_rule() == Some(&rule.name))
             || scenario
                 .inhibitions
                 .iter()
                 .any(|inhibition| inhibition.source == rule.name)
     });
     scenario.faults.retain(|fault| {
-        fault
-            .kind
-            .rule()
-            .is_none_or(|name| scenario.alerts.iter().any(|rule| rule.name == name))
+        let name = fault.kind.rule();
+        name.is_none_or(|name| scenario.alerts.iter().any(|rule| rule.name == name))
     });
     // A scenario in which nothing is judged would still fail after the bug is fixed.
     if scenario.queries.is_empty() && scenario.alerts.is_empty() {
