@@ -3,7 +3,7 @@
 use super::{Args, surroundings};
 use crate::Failure;
 use data_encoding::HEXLOWER;
-use peermon_api::{BestNode, Connection, ConnectionExt, Error};
+use peermon_api::{BestNode, Connection, ConnectionExt, Error, ExcludedNode};
 use peermon_expr::nodeset;
 use peermon_jobs::api::{
     JobOutcome, JobRequest, JobScope, JobState, PartStep, PartUpdate, Setback, UpdateJob,
@@ -11,7 +11,7 @@ use peermon_jobs::api::{
 };
 use peermon_model::Timestamp;
 use peermon_supervisor::ProcessId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// What the daemons have been told about a job, and what they have not.
@@ -22,6 +22,8 @@ pub(super) struct Accounting {
     holding: BTreeSet<String>,
     /// Those of them on which a supervisor may have started it.
     released: BTreeSet<String>,
+    /// The nodes on which it could not start, with the last reasons, by name.
+    setbacks: BTreeMap<String, ExcludedNode>,
     /// The worst outcome on a node so far.
     worst: Option<JobOutcome>,
     /// Whether only a node will know how the job has ended there.
@@ -65,6 +67,7 @@ impl Accounting {
             },
             holding: BTreeSet::new(),
             released: BTreeSet::new(),
+            setbacks: BTreeMap::new(),
             worst: None,
             is_left: false,
             is_enabled: args.uses_placement() || !args.no_job,
@@ -76,6 +79,11 @@ impl Accounting {
     /// Returns what every report says about the job.
     pub(super) fn job(&self) -> &UpdateJob {
         &self.update
+    }
+
+    /// Returns the nodes on which the job could not start, by name.
+    pub(super) fn setbacks(&self) -> &BTreeMap<String, ExcludedNode> {
+        &self.setbacks
     }
 
     pub(super) fn id(&self) -> &str {
@@ -149,6 +157,14 @@ impl Accounting {
 
     /// Notes that the job has left a node before it started there.
     pub(super) fn leave(&mut self, node: &BestNode, setback: Option<Setback>) {
+        if let Some(setback) = &setback {
+            let excluded = ExcludedNode {
+                name: node.name.clone(),
+                id: node.id.clone(),
+                reason: format!("the job could not start there: {}", setback.reason),
+            };
+            self.setbacks.insert(node.name.clone(), excluded);
+        }
         self.release(&node.id, JobOutcome::moved(), setback);
         if self.holding.is_empty() && self.worst.is_none() && !self.is_left {
             self.update.nodes.clear();

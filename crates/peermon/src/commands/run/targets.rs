@@ -431,7 +431,11 @@ impl<'a> Placement<'a> {
     fn obstacles(&self, record: &Accounting) -> Vec<ExcludedNode> {
         let waiting = self.api.call(&ListWaiting {}).unwrap_or_default().jobs;
         let own = waiting.into_iter().find(|job| job.id == record.id());
-        own.map(|job| job.obstacles).unwrap_or_default()
+        // The daemon lists a node only until it may be tried again.
+        let mut nodes = record.setbacks().clone();
+        let current = own.into_iter().flat_map(|job| job.obstacles);
+        nodes.extend(current.map(|node| (node.name.clone(), node)));
+        nodes.into_values().collect()
     }
 
     /// Returns a text such as `2 nodes with 1 GPU, 1 CPU`.
