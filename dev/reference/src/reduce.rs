@@ -8,7 +8,9 @@ const CLOCK_ERROR_MAX: u32 = 3;
 
 /// Removes what only the simulator can do, and returns a description of each part.
 pub(crate) fn for_daemons(scenario: &mut Scenario) -> Vec<String> {
-    let mut removed = Vec::new();
+    let host = scenario.receiver_host.take();
+    let mut removed =
+        Vec::from_iter(host.map(|node| format!("the receivers' place on node {node}")));
     for job in &mut scenario.jobs {
         let series = job
             .series
@@ -77,6 +79,7 @@ fn needs_simulator(fault: &Fault, duration: u32) -> bool {
         FaultKind::ClockError { ahead, .. } => {
             fault.at > 0 || fault.end() < duration || ahead.unsigned_abs() > CLOCK_ERROR_MAX
         }
+        FaultKind::ReceiverFailsOn { .. } => true,
         _ => false,
     }
 }

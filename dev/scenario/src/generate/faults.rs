@@ -8,7 +8,9 @@ use crate::{Fault, FaultKind, NodeFault, Scenario};
 const DRAWS_MAX: usize = 20;
 
 pub(super) fn add(scenario: &mut Scenario, scale: &Scale, random: &mut Random) {
-    let of_cluster = random.integer(1..=4);
+    // More would seldom leave a long outage at a weak spot within the failure budget.
+    let has_outage = (scenario.faults.iter()).any(|fault| fault.kind.moves_work());
+    let of_cluster = random.integer(if has_outage { 0..=1 } else { 1..=4 });
     let of_site = random.integer(0..=3);
     for index in 0..of_cluster + of_site {
         for _ in 0..DRAWS_MAX {
@@ -80,11 +82,15 @@ fn try_to_add(scenario: &mut Scenario, scale: &Scale, faults: Vec<Fault>) -> boo
     let count = scenario.faults.len();
     scenario.faults.extend(faults);
 
-    // Little can be judged while no node may poll a job, so that stays brief.
-    let outages = scenario.when(|time| !scenario.has_pollers(time)).spans();
-    let outage: usize = outages.iter().map(ExactSizeIterator::len).sum();
-    let fits =
-        is_in_time && outage <= scale.faults[1] as usize && scenario.check_schedule().is_ok();
+    // Little can be judged while no node may poll a job, or the receivers are off, so that stays brief.
+    let seconds = |holds: &dyn Fn(u32) -> bool| {
+        let spans = scenario.when(holds).spans();
+        spans.iter().map(|span| span.end - span.start).sum::<u32>()
+    };
+    let fits = is_in_time
+        && seconds(&|time| !scenario.has_pollers(time)) <= scale.faults[1]
+        && seconds(&|time| !scenario.do_receivers_run(time)) <= scale.faults[2]
+        && scenario.check_schedule().is_ok();
     if !fits {
         scenario.faults.truncate(count);
     }
