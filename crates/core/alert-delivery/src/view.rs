@@ -146,11 +146,15 @@ impl<'a> View<'a> {
                     && (episode.kind != Kind::Own || self.is_up(episode.id.origin))
                     && !episode.is_hearsay()
                     && !self.revoked.contains(&episode.id.origin)
-                    && rules
-                        .iter()
-                        .any(|rule| rule.source_matchers.matches(&episode.alert.labels))
+                    && self.may_inhibit(episode)
             });
         Inhibitions::new(self.policy, sources.map(|episode| &*episode.alert))
+    }
+
+    /// Returns whether the episode's alert matches the source of an inhibition rule.
+    pub(crate) fn may_inhibit(&self, episode: &Episode) -> bool {
+        let mut rules = self.policy.routing.inhibit_rules.iter();
+        rules.any(|rule| rule.source_matchers.matches(&episode.alert.labels))
     }
 
     /// Returns why the episode is muted, if its alert is marked as `suppressed` or a silence covers it. Inhibitions and

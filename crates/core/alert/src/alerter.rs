@@ -20,7 +20,7 @@ use peermon_alert_rules::definition::compiled::{CompiledRule, Scope};
 use peermon_alert_rules::evaluation::buffer::Window;
 use peermon_alert_rules::evaluation::context::Placement;
 use peermon_alert_rules::query::episode_id::StartId;
-use peermon_alert_rules::query::{EvaluateRule, RuleResult};
+use peermon_alert_rules::query::{EvaluateRule, Purpose, RuleResult};
 use peermon_alert_rules::scheduling::active::ActiveRule;
 use peermon_alert_rules::scheduling::output::{FillWindows, WindowsRead};
 use peermon_alert_rules::scheduling::rules::Rules;
@@ -46,6 +46,8 @@ const CRITICAL_NAME_BYTES_MAX: usize = 48;
 /// If the daemon was down for less than this, the `for` timers of its pending alerts continue across the restart. If it
 /// was down for longer, they do not, because their conditions may have stopped matching in the meantime.
 const RESTART_MAX: Duration = Duration::from_mins(3);
+/// If the daemon was down for longer than this, the windows of its own series lack enough samples to change a result.
+const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// How often the state is saved while an alert is pending. This keeps [`NodeState::time`] recent, from which the daemon
 /// estimates after a crash how long it was down.
 const PENDING_SAVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -150,10 +152,11 @@ impl Alerter {
         alerter.rules.handle_table_change(snapshot);
 
         let was_brief = (node.time..node.time + RESTART_MAX).contains(&snapshot.wall);
+        let has_lost_samples = snapshot.wall.since(node.time) > PAUSE_MAX;
         for active in alerter.rules.iter_mut() {
             let alerts = saved.alerts.remove(&active.key()).unwrap_or_default();
             let (_, tracker) = active.parts();
-            tracker.restore(snapshot.wall, alerts, was_brief);
+            tracker.restore(snapshot.wall, alerts, was_brief, has_lost_samples);
         }
         alerter.follow_name_and_clock(snapshot);
         alerter
@@ -340,7 +343,7 @@ impl Alerter {
             .expansion(&round, request, result)
     }
 
-    /// Applies the result of [`Output::Evaluate`] to the rule's alerts, or to the orphaned episodes that `request`
+    /// Applies the result of [`Output::Evaluate`] to the rule's alerts, or to the episodes that `request`
     /// lists. If `result` is an error, no alert fires or ends because of it.
     pub fn handle_evaluation(
         &mut self,
@@ -349,14 +352,14 @@ impl Alerter {
         result: Result<RuleResult, peermon_api::Error>,
     ) {
         self.follow_name_and_clock(snapshot);
-        let uptime = snapshot.now - self.view_inputs.started;
-        let round = self.rules.round(snapshot, uptime);
-        if request.episodes.is_empty() {
+        let view = self.view_inputs.view(snapshot);
+        if request.purpose == Purpose::Alerts {
+            let round = self.rules.round(snapshot, view.uptime);
             return self.rules.handle_evaluation(&round, request, result);
         }
         let unclaimed = self
             .delivery
-            .handle_evaluation(&round, request, result.ok());
+            .handle_evaluation(&view, &self.rules, request, result.ok());
         if let Some(rule) = self.rules.find(&request.rule) {
             rule.take_unclaimed(unclaimed);
         }
@@ -456,14 +459,21 @@ impl Alerter {
         self.act(snapshot, &mut outputs);
 
         let view = self.view_inputs.view(snapshot);
-        // If this node has just started or resumed, it must learn what the other senders have sent before it sends, or
-        // it could repeat their messages. It also waits if its wall clock is slow and about to be corrected.
-        let is_ready = view.uptime >= FIRST_CONTACT_WAIT
-            && !self.rules.is_paused(snapshot.now)
-            && !self.view_inputs.clock.is_catching_up();
+        let is_ready = self.may_send(&view);
         self.delivery
             .step(&view, &self.rules, is_ready, &mut outputs);
         self.advertise(snapshot, &mut outputs);
+        outputs
+    }
+
+    /// Returns the messages and claims that can follow at once from a reply of a peer or a receiver. This is much cheaper than
+    /// [`Alerter::step`], which must still be called.
+    pub fn continue_sending(&mut self, snapshot: &NodeSnapshot<'_>) -> Vec<Output> {
+        let mut outputs = std::mem::take(&mut self.outputs);
+        let view = self.view_inputs.view(snapshot);
+        let is_ready = self.may_send(&view);
+        self.delivery
+            .continue_sending(&view, is_ready, &mut outputs);
         outputs
     }
 
@@ -475,12 +485,7 @@ impl Alerter {
             self.stored.bytes = None;
             self.unsaved = true;
         }
-        let state_bytes = log.bytes()
-            + self
-                .rules
-                .iter()
-                .map(|rule| rule.tracker().saved_size())
-                .sum::<usize>();
+        let log_bytes = log.bytes();
         let (change, bytes) = self.take_unsaved(false);
         if change.is_empty() && !self.unsaved {
             return None;
@@ -488,7 +493,11 @@ impl Alerter {
 
         self.unsaved = false;
         self.saved_at = self.seen_at.0;
-        if self.stored.needs_replacement(state_bytes) {
+        let alerts = self.rules.iter().map(|rule| rule.tracker().saved_size());
+        if self
+            .stored
+            .needs_replacement(log_bytes + alerts.sum::<usize>())
+        {
             let (state, bytes) = self.take_unsaved(true);
             self.stored.bytes = Some(bytes);
             return Some(Save::Replace(state));
@@ -597,6 +606,14 @@ impl Alerter {
     pub fn list(&self, snapshot: &NodeSnapshot<'_>, is_local: bool) -> AlertList {
         self.delivery
             .list(&self.view_inputs.view(snapshot), &self.rules, is_local)
+    }
+
+    /// If this node has just started or resumed, it must learn what the other senders have sent before it sends, or it
+    /// could repeat their messages. It also waits if its wall clock is slow and about to be corrected.
+    fn may_send(&self, view: &View<'_>) -> bool {
+        view.uptime >= FIRST_CONTACT_WAIT
+            && !self.rules.is_paused(view.snapshot.now)
+            && !self.view_inputs.clock.is_catching_up()
     }
 
     /// Evaluates the rules that are due, and updates the episodes in the alert log from their alerts. Adds an

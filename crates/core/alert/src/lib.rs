@@ -44,7 +44,7 @@ pub use peermon_alert_rules::evaluation::gap::Gap;
 pub use peermon_alert_rules::evaluation::observation::{Element, Observation, Outcome};
 pub use peermon_alert_rules::query::episode_id::StartId;
 pub use peermon_alert_rules::query::gap_search::Inputs;
-pub use peermon_alert_rules::query::{EvaluateRule, RuleResult, Steps};
+pub use peermon_alert_rules::query::{EvaluateRule, Purpose, RuleResult, Steps};
 pub use peermon_alert_rules::scheduling::active::ActiveRule;
 pub use peermon_alert_rules::scheduling::output::{FillWindows, WindowsRead};
 pub use peermon_alert_rules::scheduling::rules::ISOLATED;

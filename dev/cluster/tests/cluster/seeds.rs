@@ -74,6 +74,16 @@ fn cluster_converges_after_losing_all_senders() -> Result<()> {
 }
 
 #[test]
+#[ignore = "system: slow simulation"]
+fn real_outage_that_only_a_minority_saw_is_reported_afterwards() -> Result<()> {
+    run(&[
+        "scenarios/receiver-on-crashed-node.toml",
+        "scenarios/outage-behind-partition.toml",
+    ])
+    .map(drop)
+}
+
+#[test]
 fn scenario_replays_exactly() -> Result<()> {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/replay.toml");
     let output = run(&[file, file])?;

@@ -3,11 +3,13 @@
 mod listing;
 
 use crate::attempt::{AttemptId, SendOutcome};
+use crate::episodes::blackout::Blackout;
 use crate::episodes::closing::{Closer, Evidence};
 use crate::episodes::opening::Opener;
 use crate::episodes::posted::{PostError, Posted, PostedAlert};
 use crate::episodes::retention;
-use crate::log::episode::{EndReason, Kind};
+use crate::episodes::review::Reviews;
+use crate::log::episode::{EndReason, Episode, Kind};
 use crate::log::{Changes, Delta, Log, MessageSubject, Stream};
 use crate::protocol::messages::{ClaimAlerts, ClaimReply, SyncLog};
 use crate::protocol::output::{Note, Output};
@@ -23,8 +25,8 @@ use peermon_alert_rules::cluster::snapshot::NodeSnapshot;
 use peermon_alert_rules::definition::compiled::Scope;
 use peermon_alert_rules::definition::compiled::series_group::SeriesGroup;
 use peermon_alert_rules::query::episode_id::StartId;
-use peermon_alert_rules::query::{EvaluateRule, RuleResult};
-use peermon_alert_rules::scheduling::active::{ActiveRule, MissedEpisode, Round};
+use peermon_alert_rules::query::{EvaluateRule, Purpose, RuleResult};
+use peermon_alert_rules::scheduling::active::{ActiveRule, MissedEpisode};
 use peermon_alert_rules::scheduling::rules::Rules;
 use peermon_alert_rules::tracking::describe::Transition;
 use peermon_api::AlertList;
@@ -49,6 +51,8 @@ pub struct Delivery {
     opener: Opener,
     posted: Posted,
     closer: Closer,
+    reviews: Reviews,
+    blackout: Blackout,
     inhibitions: Inhibitions,
     roles: Roles,
     links: Links,
@@ -81,6 +85,8 @@ impl Delivery {
             opener: Opener::default(),
             posted: Posted::default(),
             closer: Closer::default(),
+            reviews: Reviews::default(),
+            blackout: Blackout::new(now),
             inhibitions: Inhibitions::default(),
             roles: Roles::new(me),
             links: Links::new(run),
@@ -134,17 +140,34 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
-    /// Handles the result of a query for orphans (episodes without an evaluator). Returns the series groups whose
-    /// orphans still fire, which this node should start to evaluate.
+    /// Handles the result of a query that a stage of delivery has asked for, which is `None` on failure. Returns the series
+    /// groups whose orphans (episodes without an evaluator) still fire, which this node should start to evaluate.
     pub fn handle_evaluation(
         &mut self,
-        round: &Round<'_>,
+        view: &View<'_>,
+        rules: &Rules,
         request: &EvaluateRule,
         result: Option<RuleResult>,
     ) -> BTreeSet<SeriesGroup> {
-        self.closer
-            .orphans
-            .handle_result(round, &self.log, &self.links, request, result)
+        match request.purpose {
+            Purpose::Alerts => unreachable!("the rules handle their own results"),
+            Purpose::Orphans => {
+                return self.closer.orphans.handle_result(
+                    &rules.round(&view.snapshot, view.uptime),
+                    &self.log,
+                    &self.links,
+                    request,
+                    result,
+                    |episode, lacks_data| self.blackout.may_hide(view, rules, episode, lacks_data),
+                );
+            }
+            Purpose::Review => {
+                self.reviews
+                    .handle_result(view, &self.log, request, result.as_ref());
+            }
+            Purpose::Blackout => self.blackout.handle_result(view, request, result.as_ref()),
+        }
+        BTreeSet::new()
     }
 
     /// Forgets the failures and limits of a receiver whose address or credentials have changed.
@@ -181,8 +204,9 @@ impl Delivery {
         self.next_round = Instant::ZERO;
     }
 
-    /// Replans all messages at the next step, because this node may no longer announce provisional episodes.
+    /// Replans all messages at the next step, because this node must now ask the history about provisional episodes.
     pub fn handle_rejoin(&mut self) {
+        self.reviews.handle_rejoin();
         self.next_round = Instant::ZERO;
     }
 
@@ -216,7 +240,12 @@ impl Delivery {
         let unreachable = self.opener.follow_links(view, &self.links);
         let is_resolved = |change: &Transition| !change.alert.state.is_firing();
         let ends = std::mem::take(&mut self.posted.stated_ends);
-        let released = self.opener.end(view, resolved, &ends, &mut self.log);
+        let may_be_hidden = |episode: &Episode, lacks_data| {
+            self.blackout.may_hide(view, rules, episode, lacks_data)
+        };
+        let released = self
+            .opener
+            .end(view, resolved, &ends, may_be_hidden, &mut self.log);
         for episode in missed {
             self.opener.add_missed(view, episode, &mut self.log);
         }
@@ -228,6 +257,7 @@ impl Delivery {
                 .map(Transition::from)
                 .filter(is_resolved),
             &ends,
+            may_be_hidden,
             &mut self.log,
         );
         outputs.extend(
@@ -249,7 +279,8 @@ impl Delivery {
             .cloned()
             .map(Transition::from)
             .filter(is_resolved);
-        self.opener.end(view, ended, &ends, &mut self.log);
+        self.opener
+            .end(view, ended, &ends, may_be_hidden, &mut self.log);
         outputs.extend(posted.into_iter().map(Output::Record));
 
         self.opener
@@ -273,11 +304,30 @@ impl Delivery {
             self.next_round = now + ROUND;
             self.review(view, rules, outputs);
         }
+        self.send(view, is_ready, is_round, outputs);
+    }
+
+    /// Continues to send after a reply from a peer or a receiver. Unlike [`Delivery::step`], this looks only at the alerts
+    /// that have changed, so its cost does not depend on how many others there are.
+    pub fn continue_sending(&mut self, view: &View<'_>, is_ready: bool, outputs: &mut Vec<Output>) {
+        // A process that was suspended must first learn what has happened meanwhile.
+        let is_current = view.now() < self.next_round + 2 * ROUND;
+        // New settings and a reunion ask for a round at once, because they can change every plan.
+        if is_current && self.next_round != Instant::ZERO {
+            self.send(view, is_ready, false, outputs);
+        }
+    }
+
+    fn send(&mut self, view: &View<'_>, is_ready: bool, is_round: bool, outputs: &mut Vec<Output>) {
         self.leases.expire(view, &mut self.log);
 
         let mut changed = self.log.take_changed();
         let mut plans_all = is_round;
-        if is_round || !changed.is_empty() {
+        let may_inhibit = |alert: &String| {
+            let mut episodes = self.log.episodes_of(alert);
+            episodes.any(|item| view.may_inhibit(&item.value))
+        };
+        if is_round || changed.iter().any(may_inhibit) {
             let inhibitions = view.inhibitions(&self.log);
             plans_all |= inhibitions != self.inhibitions;
             self.inhibitions = inhibitions;
@@ -288,6 +338,7 @@ impl Delivery {
             links: &mut self.links,
             roles: &self.roles,
             inhibitions: &self.inhibitions,
+            reviews: &self.reviews,
             outputs,
         };
         for (name, notifier) in &mut self.notifiers {
@@ -455,6 +506,7 @@ impl Delivery {
             links: &mut self.links,
             roles: &self.roles,
             inhibitions: &self.inhibitions,
+            reviews: &self.reviews,
             outputs,
         };
         if let Some(notifier) = self.notifiers.values_mut().find(|n| n.has_attempt(attempt)) {
@@ -573,7 +625,15 @@ impl Delivery {
         // Limit the number of each revoked node's alerts at every review, and not only in `handle_revoked`. A peer that
         // has not heard of the revocation can still relay that node's alerts.
         self.discard_floods(view.revoked, outputs);
+        self.blackout.follow(view, &self.log, outputs);
         self.close_unobserved(view, rules, outputs);
+        if self
+            .notifiers
+            .keys()
+            .any(|name| self.roles.position(name).is_some())
+        {
+            self.reviews.follow(view, rules, &self.log, outputs);
+        }
         if retention::enforce_limits(view, &mut self.log, outputs) {
             self.opener.note_change();
         }

@@ -2,7 +2,7 @@
 //!
 //! A node in a minority cannot tell whether other nodes have failed or it is cut off itself. An episode that a
 //! partition could explain is therefore *provisional*, until this node has found the others again and sees the alert
-//! still firing.
+//! still firing. Meanwhile its senders [ask the history](super::review).
 //!
 //! # Invariants
 //!
@@ -115,12 +115,13 @@ impl Opener {
     /// Ends the episodes of the alerts in `changes`, which were resolved or closed. If an alert disappeared only
     /// because its member is missing from this node's cluster table, its episode stays open and is marked as
     /// unobserved. Returns the IDs of those alerts. `stated_ends` has, by alert ID, the end times that clients gave for
-    /// posted alerts.
+    /// posted alerts. The same happens to an episode that `may_be_hidden`, given whether its series is missing.
     pub(crate) fn end(
         &mut self,
         view: &View<'_>,
         changes: impl Iterator<Item = Transition>,
         stated_ends: &BTreeMap<String, Timestamp>,
+        may_be_hidden: impl Fn(&Episode, bool) -> bool,
         log: &mut Log,
     ) -> BTreeSet<String> {
         let mut released = BTreeSet::new();
@@ -148,7 +149,9 @@ impl Opener {
             tracing::debug!(episode = ?open.id, labels = ?alert.labels, ?cause, "the alert of an episode has ended");
             let unmuted = open.unmuted(view.now());
             self.update(view, log, open.id, |episode| {
-                if !is_statement && has_lost_sight(view, episode) {
+                let is_hidden =
+                    has_lost_sight(view, episode) || may_be_hidden(episode, cause.is_some());
+                if !is_statement && is_hidden {
                     episode.is_observed = false;
                     released.insert(alert.id.clone());
                 } else if episode.is_open() {
@@ -646,7 +649,7 @@ impl Candidate<'_> {
     /// Returns whether the alert would also fire if this node were merely cut off.
     fn could_fire_from_partition(&self, view: &View<'_>, episode: &Episode) -> bool {
         match episode.kind {
-            Kind::Member => true,
+            Kind::Member => self.rule.is_some_and(CompiledRule::reads_reachability),
             Kind::Cluster => self.rule.is_some_and(|rule| {
                 rule.reads_reachability() || rule.when().query.can_follow_from(Missing::Series)
             }),

@@ -14,7 +14,7 @@ use peermon_alert_rules::definition::compiled::{CompiledRule, Scope};
 use peermon_alert_rules::evaluation::context::EvalContext;
 use peermon_alert_rules::evaluation::gap::{self, GapCause, HOLD_MAX, LOOKBACK};
 use peermon_alert_rules::query::episode_id::EpisodeId;
-use peermon_alert_rules::query::{EvaluateRule, RuleResult, Steps};
+use peermon_alert_rules::query::{EvaluateRule, Purpose, RuleResult, Steps};
 use peermon_alert_rules::scheduling::active::Round;
 use peermon_alert_rules::tracking::describe::Cause;
 use peermon_alert_rules::tracking::tracker::Tracker;
@@ -95,7 +95,8 @@ impl Orphans {
 
     /// Updates the orphans of `request` with the result of its query, which is `None` on failure. Returns the series
     /// groups that this node should start to evaluate, because their alerts keep firing without an evaluator. That
-    /// happens, for example, if a target was removed but its samples are still within the rule's window.
+    /// happens, for example, if a target was removed but its samples are still within the rule's window. An episode
+    /// stays open if it `may_be_hidden` by a blackout, given whether its series is missing.
     pub(crate) fn handle_result(
         &mut self,
         round: &Round<'_>,
@@ -103,6 +104,7 @@ impl Orphans {
         links: &Links,
         request: &EvaluateRule,
         result: Option<RuleResult>,
+        may_be_hidden: impl Fn(&Episode, bool) -> bool,
     ) -> BTreeSet<SeriesGroup> {
         let rule = &*request.rule;
         self.busy.remove(rule.name());
@@ -180,6 +182,11 @@ impl Orphans {
                     held_since,
                     gap::describe(gaps.iter().map(|gap| gap.name.as_str())),
                 ));
+            } else if may_be_hidden(episode, lacks_data || with_data.is_none()) {
+                orphan.held = Some((
+                    now,
+                    "no node was running for a part of the rule's window".into(),
+                ));
             } else if now - orphan.since >= wait {
                 let cause = gaps
                     .first()
@@ -199,6 +206,7 @@ fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> Eval
         reach: round.dependence(rule).reach + keep.unwrap_or_default(),
         reads_records: round.dependence(rule).reads_records(),
         past: keep.and_then(|keep| Steps::between(rule, time - keep - 2 * rule.interval(), time)),
+        purpose: Purpose::Orphans,
         has_unpolled: !round.placement.unpolled.is_empty(),
         ..EvaluateRule::present(rule, BTreeSet::new(), time)
     }

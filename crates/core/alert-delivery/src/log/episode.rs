@@ -64,7 +64,7 @@ pub(crate) struct Episode {
     /// Whether the origin still evaluates the alert with current data.
     pub(crate) is_observed: bool,
     /// Some members that the origin could not reach, if the episode [is provisional](Episode::is_provisional), and
-    /// otherwise empty. Only peermon 1.0 reads who they are.
+    /// otherwise empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty", rename = "witnesses")]
     pub(crate) unreachable_peers: Vec<Sighting>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -75,6 +75,9 @@ pub struct ClaimAlerts {
     pub(crate) cursor: Cursor,
     /// For how many seconds other senders have blocked the caller. Of two competing claims, the longer wait wins.
     pub(crate) waited: u32,
+    /// If the caller's last message with these alerts has hung: into parts of how many alerts it will divide this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) part_after_hang: Option<usize>,
     pub(crate) intent: Arc<Intent>,
 }
 

@@ -82,8 +82,8 @@ pub enum Note {
 /// Why an episode is not sent to a receiver that it was owed to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// A partition could explain the episode, which ended before a node on that side had announced it.
-    Provisional,
+    /// A minority recorded the episode, and the history of all nodes shows that its condition did not hold.
+    Refuted,
     /// The episode's origin was revoked.
     Revoked,
     /// A silence now covers the alert.
@@ -105,7 +105,9 @@ impl DropReason {
     /// because ...".
     pub fn describe(self) -> &'static str {
         match self {
-            DropReason::Provisional => "only a part of the cluster that was cut off saw it",
+            DropReason::Refuted => {
+                "a partition caused it, and the history shows that its condition did not hold"
+            }
             DropReason::Revoked => "its node was revoked",
             DropReason::Silenced => "a silence covers it",
             DropReason::Muted => "it was inhibited or muted by a time interval until it ended",
@@ -120,10 +122,7 @@ impl DropReason {
     pub fn is_loss(self) -> bool {
         !matches!(
             self,
-            DropReason::Provisional
-                | DropReason::Revoked
-                | DropReason::Silenced
-                | DropReason::Muted
+            DropReason::Refuted | DropReason::Revoked | DropReason::Silenced | DropReason::Muted
         )
     }
 }

@@ -54,11 +54,16 @@ pub(crate) fn compose(
     let others = Vec::from_iter(others.filter_map(|alert| planner.unchanged(alert)));
 
     // `room` limits the number of alerts up to which the message is filled with unchanged ones. If the receiver has
-    // refused an alert of this batch, `Outbox::handle_outcome` has lowered its `batch_max` or set `is_shortened`, so
-    // that the retry is smaller than the refused message.
+    // failed on this batch, the retry must be smaller than the failed message.
     let dues = in_batch.iter().filter_map(|alert| outbox.get(alert));
     let room = dues
-        .map(|due| if due.is_shortened { 0 } else { due.batch_max })
+        .map(|due| {
+            if due.is_shortened() {
+                0
+            } else {
+                due.batch_max()
+            }
+        })
         .min()
         .unwrap_or_default();
     let mut bytes = alerts
@@ -71,7 +76,15 @@ pub(crate) fn compose(
     let is_certain = |notice: &&Notice| {
         planner.is_observed(&notice.episode) && !planner.links.is_failing(notice.episode.id.origin)
     };
-    let certain = others.iter().filter(is_certain);
+    // An alert whose message has hung counts as announced, but could make this message hang too.
+    let is_suspect = |notice: &&Notice| {
+        outbox
+            .get(&notice.episode.alert.id)
+            .is_some_and(Due::is_suspect)
+    };
+    let certain = others
+        .iter()
+        .filter(|one| is_certain(one) && !is_suspect(one));
     for notice in certain.take(room.saturating_sub(alerts.len())) {
         let alert = &notice.episode.alert;
         if bytes + alert_size(alert) > bytes_max {
@@ -166,7 +179,7 @@ fn changes(
                 ));
                 alerts.push(notified(
                     notice,
-                    due.is_some_and(|due| due.is_shortened),
+                    due.is_some_and(Due::is_shortened),
                     sequence,
                 ));
             }

@@ -8,7 +8,7 @@ use crate::log::Entry;
 use crate::routing::{Destination, ResolvedRoute};
 use crate::view::View;
 use peermon_model::Timestamp;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The minimum wait for a change whose `group_wait` is already over. It lets changes of one group that arrive close
@@ -20,12 +20,16 @@ const ENTRY_WAIT: Duration = Duration::from_secs(10);
 
 /// The groups that have firing alerts, by [`ResolvedRoute::group_id`].
 #[derive(Debug, Default)]
-pub(crate) struct Groups(BTreeMap<u64, Group>);
+pub(crate) struct Groups {
+    groups: BTreeMap<u64, Group>,
+    /// The group of each announced alert.
+    by_alert: BTreeMap<String, u64>,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     /// The alerts that the receiver may count as firing.
-    pub(crate) announced: Vec<String>,
+    pub(crate) announced: BTreeSet<String>,
     /// When the attempt to send the group's last message began.
     last: Option<Timestamp>,
     /// The time of the last message that listed all firing alerts of the group.
@@ -50,30 +54,45 @@ impl Groups {
         destination: &Destination,
         entries: impl Iterator<Item = &'a Entry>,
     ) -> Groups {
-        let mut groups = BTreeMap::<u64, Group>::new();
+        let mut groups = Groups::default();
         for entry in entries {
-            if let Some(episode) = &entry.firing {
-                let id = view
-                    .timing(destination, &episode.alert)
-                    .group_id(&episode.alert);
-                groups
-                    .entry(id)
-                    .or_default()
-                    .announced
-                    .push(entry.alert.clone());
-            }
-            if let Some(flush) = entry.flush {
-                let group = groups.entry(flush.group).or_default();
-                group.last = group.last.max(Some(flush.time));
-                group.last_complete = group.last_complete.max(flush.last_complete);
-            }
+            groups.update(view, destination, &entry.alert, Some(entry));
         }
-        groups.retain(|_, group| !group.announced.is_empty());
-        Groups(groups)
+        groups
+    }
+
+    /// Applies a change of the `entry` of `alert`, which is `None` if it has been removed.
+    pub(crate) fn update(
+        &mut self,
+        view: &View<'_>,
+        destination: &Destination,
+        alert: &str,
+        entry: Option<&Entry>,
+    ) {
+        if let Some(id) = self.by_alert.remove(alert) {
+            self.groups.entry(id).or_default().announced.remove(alert);
+        }
+        if let Some(episode) = entry.and_then(|entry| entry.firing.as_ref()) {
+            let id = view
+                .timing(destination, &episode.alert)
+                .group_id(&episode.alert);
+            self.groups
+                .entry(id)
+                .or_default()
+                .announced
+                .insert(alert.into());
+            self.by_alert.insert(alert.into(), id);
+        }
+        if let Some(flush) = entry.and_then(|entry| entry.flush) {
+            let group = self.groups.entry(flush.group).or_default();
+            group.last = group.last.max(Some(flush.time));
+            group.last_complete = group.last_complete.max(flush.last_complete);
+        }
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<&Group> {
-        self.0.get(&id)
+        let group = self.groups.get(&id);
+        group.filter(|group| !group.announced.is_empty())
     }
 }
 

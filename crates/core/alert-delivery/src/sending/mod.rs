@@ -5,7 +5,8 @@
 //! | Module | Decides |
 //! | --- | --- |
 //! | `plan`, `notice` | What a receiver is owed about one alert |
-//! | `groups`, `outbox`, `pace` | When that is sent, and with which other alerts |
+//! | `groups`, `outbox`, `queue`, `pace` | When that is sent, and with which other alerts |
+//! | `search` | How a message that keeps failing is divided |
 //! | `compose` | What the message says |
 //! | `leases`, `notifier` | Which node sends it |
 
@@ -17,3 +18,5 @@ pub mod notifier;
 mod outbox;
 mod pace;
 mod plan;
+mod queue;
+mod search;

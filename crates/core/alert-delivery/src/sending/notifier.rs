@@ -4,12 +4,14 @@
 //! alerts from the other senders. A sender that does not answer is skipped: a duplicate is better than a loss.
 
 use super::compose::{Sent, compose};
+use super::groups::Groups;
 use super::leases::Leases;
 use super::notice::Notice;
 use super::outbox::{BLOCKED_MAX, Batch, Due, Openings, Outbox};
 use super::pace::{Pace, PathCheck};
 use super::plan::{Plan, Planner};
 use crate::attempt::{AttemptId, SendOutcome};
+use crate::episodes::review::Reviews;
 use crate::log::episode::Kind;
 use crate::log::{Certainty, Entry, Log};
 use crate::protocol::messages::{ClaimAlerts, ClaimReply, Claimed, Intent};
@@ -20,6 +22,7 @@ use crate::routing::receiver_of;
 use crate::settings::inhibitions::Inhibitions;
 use crate::view::View;
 use peermon_model::{Instant, NodeId};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +41,8 @@ pub(crate) struct Notifier {
     outbox: Outbox,
     /// The IDs of the alerts that were muted, and for which no message has become due since.
     muted: BTreeSet<String>,
+    /// The groups as of the last round, with the changes since.
+    groups: OnceCell<Groups>,
     attempts: BTreeMap<AttemptId, Attempt>,
     pace: Pace,
     path: PathCheck,
@@ -52,6 +57,7 @@ pub(crate) struct Shared<'a> {
     pub(crate) links: &'a mut Links,
     pub(crate) roles: &'a Roles,
     pub(crate) inhibitions: &'a Inhibitions,
+    pub(crate) reviews: &'a Reviews,
     pub(crate) outputs: &'a mut Vec<Output>,
 }
 
@@ -96,6 +102,7 @@ impl Notifier {
             is_sender: false,
             outbox: Outbox::default(),
             muted: BTreeSet::new(),
+            groups: OnceCell::new(),
             attempts: BTreeMap::new(),
             pace: Pace::default(),
             path: PathCheck::default(),
@@ -161,12 +168,22 @@ impl Notifier {
         shared: &mut Shared<'_>,
     ) {
         let was_sender = std::mem::replace(&mut self.is_sender, position.is_some());
+        if is_round || !self.is_sender {
+            self.groups.take();
+        }
         if !self.is_sender {
             self.outbox = Outbox::default();
             self.muted.clear();
             return self.pace.handle_idle();
         }
 
+        if let Some(groups) = self.groups.get_mut() {
+            let destination = &view.router.destinations()[&self.receiver];
+            for alert in changed {
+                let entry = shared.log.entry(&self.receiver, alert);
+                groups.update(view, destination, alert, entry.map(|held| &held.value));
+            }
+        }
         let mut alerts: BTreeSet<&String> = changed.iter().collect();
         if is_round || !was_sender {
             alerts.extend(shared.log.alerts());
@@ -176,7 +193,7 @@ impl Notifier {
         if !was_sender {
             alerts.extend(shared.log.announced(&self.receiver));
         }
-        let planner = shared.planner(view, &self.receiver, &self.muted);
+        let planner = shared.planner(view, &self.receiver, &self.muted, &self.groups);
         let plans = alerts.into_iter().map(|alert| (alert, planner.plan(alert)));
         let has_effect = |(alert, plan): &(&String, Plan)| {
             !plan.notices.is_empty()
@@ -270,6 +287,12 @@ impl Notifier {
             .iter()
             .map(|c| c.alert.as_str())
             .collect();
+        // Otherwise each sender would repeat the slow search, and keep the others from sending meanwhile.
+        if let Some(size) = claim.part_after_hang.filter(|_| is_believed) {
+            claimed
+                .iter()
+                .for_each(|alert| self.outbox.limit(alert, size));
+        }
         let is_peer_ranked_first = peermon_model::rendezvous::rank("alerts", [me, peer])[0] == peer;
         let mut refused = BTreeSet::new();
         for attempt in self.attempts.values_mut() {
@@ -345,14 +368,17 @@ impl Notifier {
         {
             self.record_delivery(view, alert, &[], sent, shared.log);
         }
-        self.pace
-            .handle_outcome(now, outcome, (sent.alerts > 1).then_some(sent.bytes));
-        if matches!(outcome, SendOutcome::Unreachable | SendOutcome::Unconfirmed) {
-            self.path.handle_unanswered_message(view);
-        }
 
         let ids = Vec::from_iter(alerts.iter().map(|(alert, _)| alert.as_str()));
-        for alert in self.outbox.handle_outcome(now, &ids, sent.alerts, outcome) {
+        let consequences = self.outbox.handle_outcome(now, &ids, sent.alerts, outcome);
+        if !consequences.is_due_to_alert {
+            self.pace
+                .handle_outcome(now, outcome, (sent.alerts > 1).then_some(sent.bytes));
+            if matches!(outcome, SendOutcome::Unreachable | SendOutcome::Unconfirmed) {
+                self.path.handle_unanswered_message(view);
+            }
+        }
+        for alert in consequences.hopeless {
             let due = self.outbox.remove(alert).expect("it was refused");
             self.record_delivery(view, alert, &due.notices[..1], &attempt.message, shared.log);
             let note = self.dropped(DropReason::Refused);
@@ -413,7 +439,7 @@ impl Notifier {
             must_wait: &|alert, due| {
                 busy.contains(alert) || must_wait(view, shared.links, is_path_open, due)
             },
-            is_leased: &|alert| leased.contains(alert),
+            leased: &leased,
         })
     }
 
@@ -457,6 +483,7 @@ impl Notifier {
                 attempt: id,
                 cursor: shared.links.cursor(*peer),
                 waited: attempt.waited(),
+                part_after_hang: self.outbox.part_after_hang(&attempt.batch),
                 intent: Arc::clone(&intent),
             };
             shared.outputs.push(Output::Claim(*peer, Arc::new(claim)));
@@ -484,7 +511,7 @@ impl Notifier {
             return;
         }
 
-        let planner = shared.planner(view, &self.receiver, &self.muted);
+        let planner = shared.planner(view, &self.receiver, &self.muted, &self.groups);
         let composed = compose(
             &planner,
             &attempt.batch,
@@ -604,6 +631,7 @@ impl Shared<'_> {
         view: &'a View<'v>,
         receiver: &'a str,
         muted: &'a BTreeSet<String>,
+        groups: &'a OnceCell<Groups>,
     ) -> Planner<'a, 'v> {
         Planner {
             view,
@@ -612,9 +640,10 @@ impl Shared<'_> {
             receiver,
             destination: &view.router.destinations()[receiver],
             inhibitions: self.inhibitions,
+            reviews: self.reviews,
             muted,
             is_stand_in: self.roles.is_stand_in(receiver),
-            groups: Default::default(),
+            groups,
         }
     }
 }

@@ -5,21 +5,20 @@
 //! # Invariants
 //!
 //! - An alert has at most one next message.
-//! - Origins, producers and groups take turns, so one that has very many alerts, or whose message keeps failing, does
-//!   not block the others.
 //! - Other senders can keep this node from sending an alert for at most [`BLOCKED_MAX`].
 //! - An episode that the receiver keeps refusing is dropped only if it has ended, and only if the receiver accepts
 //!   other messages.
 
 use super::groups::Change;
-use super::leases::ALERTS_PER_MESSAGE_MAX;
 use super::notice::Notice;
 use super::plan::Planner;
+use super::queue::{Place, Queue};
+use super::search::{Next, Search};
 use crate::attempt::SendOutcome;
 use peermon_alert_rules::support::fairness::{Claim, interleave};
 use peermon_alert_rules::support::size::alert_size;
-use peermon_model::{Instant, NodeId, Principal};
-use std::collections::BTreeMap;
+use peermon_model::Instant;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The wait after another sender has refused a claim.
@@ -27,25 +26,21 @@ const CLAIM_RETRY: Duration = Duration::from_secs(1);
 /// How long other senders can block this node from sending an alert, before it sends without their consent. This is
 /// longer than two other senders need to time out one after the other.
 pub(crate) const BLOCKED_MAX: Duration = Duration::from_secs(36);
-/// The first wait before retrying an alert that the receiver refused when sent alone. Each refusal doubles the wait.
-const REFUSED_RETRY: Duration = Duration::from_secs(15);
-/// The longest wait before retrying a refused alert.
-const REFUSED_RETRY_MAX: Duration = Duration::from_mins(5);
-/// The number of refusals after which an episode that has ended is dropped.
-const REFUSALS_MAX: u32 = 5;
+/// After this many failures in a row, the receiver may have been down. One bad alert causes no more.
+const OUTAGE_FAILURES: u32 = 3;
+/// If more alerts than this fail alone while no message arrives, the receiver is more likely to be the cause.
+const CAUSES_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     due: BTreeMap<String, Due>,
-    /// For each origin, the value of `turns` at its latest batch. `turns` counts all batches, so the origin with the
-    /// lowest value has waited longest, and goes next.
-    served: BTreeMap<NodeId, u64>,
-    /// Like `served`, but for each producer of each origin. It decides which of an origin's producers goes next.
-    served_producers: BTreeMap<(NodeId, Option<Principal>), u64>,
-    turns: u64,
-    /// The number of messages from this outbox that the receiver has accepted. If it grows while one alert keeps
-    /// failing, the receiver works, and that alert may be the cause.
+    queue: Queue,
+    /// The number of messages from this outbox that the receiver has accepted.
     accepted: u64,
+    /// The number of messages that have failed since it last accepted one.
+    failures: u32,
+    /// The alerts that were the cause of such failures.
+    causes: BTreeSet<String>,
 }
 
 /// The next message about one alert.
@@ -64,15 +59,7 @@ pub(crate) struct Due {
     retry_at: Instant,
     attempted: Option<Instant>,
     blocked_for: Duration,
-    /// The maximum number of alerts in a message that includes this alert.
-    pub(crate) batch_max: usize,
-    /// How many messages the receiver had accepted ([`Outbox::accepted`]) when a message with this alert last failed.
-    /// If that count has grown since, the receiver works, and this alert may be the cause of the failures.
-    accepted_at_failure: Option<u64>,
-    /// How often the alert was refused when sent alone, and the value of [`Outbox::accepted`] at the first refusal.
-    refusals: Option<(u32, u64)>,
-    /// Whether the alert is sent without annotations and evidence, because the receiver refused the full alert.
-    pub(crate) is_shortened: bool,
+    search: Search,
 }
 
 /// The alerts of one message.
@@ -82,6 +69,15 @@ pub(crate) struct Batch {
     pub(crate) alerts: Vec<(String, Vec<Notice>)>,
     /// The longest time for which other senders have blocked this node from sending any of `alerts`.
     pub(crate) blocked_for: Duration,
+}
+
+/// What the outcome of a message means beyond its alerts' next attempts.
+#[derive(Debug, Default)]
+pub(crate) struct Consequences<'a> {
+    /// Whether the message failed because of its only alert, so that other messages need not wait.
+    pub(crate) is_due_to_alert: bool,
+    /// The alerts to drop, because they have ended and the receiver keeps refusing them.
+    pub(crate) hopeless: Vec<&'a str>,
 }
 
 /// The limits and conditions that decide which messages [`Outbox::take_batches`] may start now.
@@ -99,8 +95,8 @@ pub(crate) struct Openings<'a> {
     pub(crate) bytes_max: usize,
     /// Returns whether an alert must wait for a local reason, such as an attempt in progress.
     pub(crate) must_wait: &'a dyn Fn(&str, &Due) -> bool,
-    /// Returns whether another sender has a lease on an alert.
-    pub(crate) is_leased: &'a dyn Fn(&str) -> bool,
+    /// The alerts on which other senders have leases.
+    pub(crate) leased: &'a BTreeSet<&'a str>,
 }
 
 impl Outbox {
@@ -127,7 +123,7 @@ impl Outbox {
         is_standby: bool,
     ) {
         let Some(first) = notices.first() else {
-            self.due.remove(alert);
+            self.remove(alert);
             return;
         };
         let (view, now) = (planner.view, planner.view.now());
@@ -151,94 +147,91 @@ impl Outbox {
             seen + change.wait(planner.groups())
         };
 
-        let old = self.due.get_mut(alert);
-        let owed_since = old.as_ref().and_then(|old| old.owed_since(now));
-        if let Some(old) = old.filter(|old| old.notices[0].is_firing() == is_firing) {
-            if now < old.ready_at {
-                old.ready_at = ready_at(old.seen).max(now);
-            }
-            old.group = group;
-            old.notices = notices;
-            return;
+        let old = self.due.get(alert);
+        if old.is_some_and(|old| old.notices[0].is_firing() == is_firing) {
+            let old = old.filter(|old| now < old.ready_at);
+            let ready_at = old.map(|old| ready_at(old.seen).max(now));
+            return self.change(alert, |due| {
+                due.ready_at = ready_at.unwrap_or(due.ready_at);
+                due.group = group;
+                due.notices = notices;
+            });
         }
 
+        let ready_at = ready_at(now);
+        let old = self.remove(alert);
         let due = Due {
-            ready_at: ready_at(now),
+            ready_at,
             group_wait: route.group_wait,
             notices,
             group,
             seen: now,
-            owed_since,
+            owed_since: old.as_ref().and_then(|old| old.owed_since(now)),
             retry_at: Instant::ZERO,
             attempted: None,
             blocked_for: Duration::ZERO,
-            batch_max: ALERTS_PER_MESSAGE_MAX,
-            accepted_at_failure: None,
-            refusals: None,
-            is_shortened: false,
+            search: old.map(|old| old.search.inherited()).unwrap_or_default(),
         };
+        self.queue.insert(alert, &due.place());
         self.due.insert(alert.into(), due);
     }
 
-    /// Returns the batches to send now. Origins, their producers and their groups take turns, so one that has very many
-    /// alerts, or whose message keeps failing, does not keep the others waiting.
+    /// Returns the batches to send now.
     pub(crate) fn take_batches(&mut self, openings: &Openings<'_>) -> Vec<Batch> {
         let now = openings.now;
-        let mut groups = BTreeMap::<_, Vec<(&String, &Due)>>::new();
-        for (alert, due) in &mut self.due {
-            if now < due.retry_at || (openings.must_wait)(alert, due) {
-                continue;
+        let is_ready = |ready_at: Instant| now >= ready_at + openings.delay;
+        let is_free =
+            |alert: &str, due: &Due| now >= due.retry_at && !(openings.must_wait)(alert, due);
+        for alert in openings.leased {
+            if let Some(due) = self.due.get_mut(*alert)
+                && is_ready(due.ready_at)
+                && is_free(alert, due)
+                && due.blocked_for < BLOCKED_MAX
+            {
+                due.blocked_for += openings.elapsed;
             }
-            if (openings.is_leased)(alert) && due.blocked_for < BLOCKED_MAX {
-                if now >= due.ready_at + openings.delay {
-                    due.blocked_for += openings.elapsed;
-                }
-                continue;
-            }
-            groups
-                .entry((due.group, due.batch_max))
-                .or_default()
-                .push((alert, due));
         }
 
-        let is_ready = |due: &Due| now >= due.ready_at + openings.delay;
-        let mut groups = Vec::from_iter(groups.into_values());
-        for group in &mut groups {
-            group.sort_by_key(|(_, due)| (!is_ready(due), due.attempted));
-            *group = interleave(std::mem::take(group), |(_, due)| {
-                Claim::from(&*due.notices[0].episode.alert)
-            });
-        }
-
+        let mut taken = BTreeSet::<String>::new();
         let mut batches = Vec::new();
         let mut retries = 0;
         while batches.len() < openings.messages {
-            let may_start = |due: &Due| {
-                is_ready(due) && (due.attempted.is_none() || retries < openings.retries)
+            let available = |alert: &str| {
+                Some(&self.due[alert]).filter(|due| {
+                    let is_leased =
+                        openings.leased.contains(alert) && due.blocked_for < BLOCKED_MAX;
+                    !is_leased && !taken.contains(alert) && is_free(alert, due)
+                })
             };
-            let leaders = groups.iter().enumerate().filter_map(|(index, group)| {
-                let (_, due) = group.iter().find(|(_, due)| may_start(due))?;
-                let share = due.share();
-                let served = (self.served.get(&share.0), self.served_producers.get(&share));
-                Some((served, due.attempted, due.ready_at, index, *due))
-            });
-            let Some((.., index, leader)) = leaders.min_by_key(|(a, b, c, d, _)| (*a, *b, *c, *d))
-            else {
+            let may_start =
+                |alert: &str| available(alert).is_some_and(|due| is_ready(due.ready_at));
+            let may_retry = retries < openings.retries;
+            let Some(leader) = self.queue.take_turn(is_ready, may_retry, may_start) else {
                 break;
             };
-
+            let leader = &self.due[&leader];
             retries += usize::from(leader.attempted.is_some());
-            self.turns += 1;
-            self.served.insert(leader.share().0, self.turns);
-            self.served_producers.insert(leader.share(), self.turns);
-            batches.push(fill(&mut groups[index], openings.bytes_max));
-        }
 
-        if self.due.is_empty() {
-            self.served.clear();
-            self.served_producers.clear();
+            let alerts = self.queue.alerts_of(leader.place().part);
+            let mut part = Vec::from_iter(alerts.filter_map(|one| Some((one, available(one)?))));
+            part.sort_by_key(|(_, due)| (!is_ready(due.ready_at), due.attempted));
+            let part = interleave(part, |(_, due)| Claim::from(&*due.notices[0].episode.alert));
+            let batch = fill(&part, openings.bytes_max);
+            taken.extend(batch.alerts.iter().map(|(alert, _)| alert.clone()));
+            batches.push(batch);
         }
         batches
+    }
+
+    /// Returns the size of the parts into which `batch` is divided if it hangs, if its last attempt has hung too.
+    pub(crate) fn part_after_hang(&self, batch: &Batch) -> Option<usize> {
+        let (first, _) = batch.alerts.first()?;
+        self.get(first)?.search.part_after_hang(batch.alerts.len())
+    }
+
+    /// Limits the messages with `alert` to `size` alerts, because larger ones from another sender hang.
+    pub(crate) fn limit(&mut self, alert: &str, size: usize) {
+        self.change(alert, |due| due.search.limit(size));
     }
 
     /// Delays `alert` by [`CLAIM_RETRY`], because another sender has refused the claim that this node made at
@@ -251,79 +244,103 @@ impl Outbox {
     }
 
     pub(crate) fn handle_attempt(&mut self, now: Instant, alert: &str) {
-        if let Some(due) = self.due.get_mut(alert) {
+        self.change(alert, |due| {
             due.attempted = Some(now);
             due.blocked_for = Duration::ZERO;
-        }
+        });
     }
 
     /// Updates the retry state of `alerts` with the outcome of their message, or removes them if it was accepted.
-    /// `notices` is the number of notices in that message. Returns the alerts that the caller should drop, because the
-    /// receiver keeps refusing them.
+    /// `notices` is the number of notices in that message.
     pub(crate) fn handle_outcome<'a>(
         &mut self,
         now: Instant,
         alerts: &[&'a str],
         notices: usize,
         outcome: SendOutcome,
-    ) -> Vec<&'a str> {
+    ) -> Consequences<'a> {
+        let mut consequences = Consequences::default();
         if outcome == SendOutcome::Accepted {
             self.handle_accepted(alerts);
-            return Vec::new();
+            return consequences;
         }
 
         let accepted = self.accepted;
-        let half = notices.div_ceil(2);
-        let mut hopeless = Vec::new();
-        for alert in alerts {
-            let Some(due) = self.due.get_mut(*alert) else {
-                continue;
-            };
-            let have_others_passed = due
-                .accepted_at_failure
-                .is_some_and(|count| count < accepted);
-            match outcome {
-                SendOutcome::TooLarge if notices > 1 => {}
-                SendOutcome::Refused if notices > 1 => due.batch_max = half,
-                SendOutcome::TooLarge | SendOutcome::Refused if !due.is_shortened => {
-                    due.is_shortened = true;
+        let mut cause = None;
+        for &alert in alerts {
+            self.change(alert, |due| {
+                let next = due.search.handle_failure(outcome, notices, accepted);
+                if let Next::Wait(wait) | Next::GiveUp(wait) = next {
+                    due.retry_at = now + wait;
+                    cause = Some(alert);
                 }
-                SendOutcome::TooLarge | SendOutcome::Refused => {
-                    hopeless.extend(due.handle_refusal(now, accepted).then_some(*alert));
+                if matches!(next, Next::GiveUp(_)) && !due.notices[0].is_firing() {
+                    consequences.hopeless.push(alert);
                 }
-                // If the receiver has accepted other messages since this alert last failed, an alert in this message
-                // may be causing the failures. Halve the batch size until that alert is alone.
-                SendOutcome::Failed | SendOutcome::Unconfirmed => {
-                    if have_others_passed || due.batch_max < ALERTS_PER_MESSAGE_MAX {
-                        due.batch_max = half;
-                    }
-                    due.accepted_at_failure = Some(accepted);
-                }
-                SendOutcome::TryLater(_) | SendOutcome::Unreachable | SendOutcome::Accepted => {}
-            }
+            });
         }
-        hopeless
+        if let Some(alert) = cause {
+            if self.causes.len() < CAUSES_MAX {
+                self.causes.insert(alert.into());
+            }
+            consequences.is_due_to_alert = self.causes.contains(alert);
+        }
+        // A refusal shows that the receiver runs.
+        let is_refusal = matches!(outcome, SendOutcome::Refused | SendOutcome::TooLarge);
+        self.failures += u32::from(!is_refusal && !consequences.is_due_to_alert);
+        consequences
     }
 
     /// Forgets what the receiver has refused, because its settings or behaviour have changed.
     pub(crate) fn retry_all(&mut self) {
-        for due in self.due.values_mut() {
+        self.change_suspects(|due| {
             due.retry_at = Instant::ZERO;
-            due.batch_max = ALERTS_PER_MESSAGE_MAX;
-            due.refusals = None;
-            due.is_shortened = false;
-        }
+            due.search = Search::default();
+        });
     }
 
     pub(crate) fn remove(&mut self, alert: &str) -> Option<Due> {
-        self.due.remove(alert)
+        let due = self.due.remove(alert)?;
+        self.queue.remove(alert, &due.place());
+        if self.due.is_empty() {
+            self.queue.reset_turns();
+        }
+        Some(due)
     }
 
     fn handle_accepted(&mut self, alerts: &[&str]) {
         self.accepted += 1;
-        let delivered = alerts.iter().filter_map(|alert| self.due.remove(*alert));
+        self.causes.clear();
+        let was_down = std::mem::take(&mut self.failures) >= OUTAGE_FAILURES;
+        let delivered = alerts.iter().filter_map(|alert| self.remove(alert));
         if delivered.filter(Due::is_refused).count() > 0 {
             self.retry_all();
+        } else if was_down {
+            self.change_suspects(|due| due.search.handle_recovery());
+        }
+    }
+
+    fn change_suspects(&mut self, change: impl Fn(&mut Due)) {
+        let suspects = self
+            .due
+            .iter()
+            .filter(|(_, due)| due.is_suspect() || due.is_shortened());
+        for alert in Vec::from_iter(suspects.map(|(alert, _)| alert.clone())) {
+            self.change(&alert, &change);
+        }
+    }
+
+    /// Changes the message about `alert`, if there is one, and moves it to its new place in the queue.
+    fn change(&mut self, alert: &str, change: impl FnOnce(&mut Due)) {
+        let Some(due) = self.due.get_mut(alert) else {
+            return;
+        };
+        let before = due.place();
+        change(due);
+        let after = due.place();
+        if after != before {
+            self.queue.remove(alert, &before);
+            self.queue.insert(alert, &after);
         }
     }
 }
@@ -355,42 +372,50 @@ impl Due {
             .or(self.is_ready(now).then_some(self.ready_at))
     }
 
-    /// Returns whether the receiver has refused this alert in a message without other alerts.
+    /// Returns whether the receiver fails on this alert even in a message without other alerts.
     pub(crate) fn is_refused(&self) -> bool {
-        self.refusals.is_some()
+        self.search.is_refused()
     }
 
-    fn share(&self) -> (NodeId, Option<Principal>) {
+    /// Returns whether this alert may be one that the receiver fails on.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.search.is_suspect()
+    }
+
+    /// Returns whether the alert is sent without annotations and evidence.
+    pub(crate) fn is_shortened(&self) -> bool {
+        self.search.is_shortened()
+    }
+
+    /// Returns the most alerts that a message with this one may have.
+    pub(crate) fn batch_max(&self) -> usize {
+        self.search.batch_max()
+    }
+
+    fn place(&self) -> Place {
         let episode = &self.notices[0].episode;
-        (episode.id.origin, episode.alert.producer.clone())
-    }
-
-    /// Schedules a retry after a refusal, and returns whether to drop the alert instead. Only an ended alert is
-    /// dropped, and only if the receiver has accepted other messages since the first refusal. `accepted` is the number
-    /// of messages that it has accepted so far.
-    fn handle_refusal(&mut self, now: Instant, accepted: u64) -> bool {
-        let (count, accepted_before) = self.refusals.get_or_insert((0, accepted));
-        let wait = REFUSED_RETRY.saturating_mul(2_u32.saturating_pow(*count));
-        *count += 1;
-        self.retry_at = now + wait.min(REFUSED_RETRY_MAX);
-        self.batch_max = 1;
-        *count >= REFUSALS_MAX && accepted > *accepted_before && !self.notices[0].is_firing()
+        Place {
+            share: (episode.id.origin, episode.alert.producer.clone()),
+            part: (self.group, self.batch_max()),
+            attempted: self.attempted,
+            ready_at: self.ready_at,
+        }
     }
 }
 
 /// Takes as many notices from the front of a group as fit in one message, and at least one.
-fn fill(group: &mut Vec<(&String, &Due)>, bytes_max: usize) -> Batch {
+fn fill(group: &[(&String, &Due)], bytes_max: usize) -> Batch {
     let mut batch = Batch {
         alerts: Vec::new(),
         blocked_for: Duration::ZERO,
     };
     let mut count = 0;
     let mut bytes = 0;
-    for (alert, due) in group.iter() {
+    for (alert, due) in group {
         let fitting = due.notices.iter().take_while(|notice| {
             count += 1;
             bytes += alert_size(&notice.episode.alert);
-            count == 1 || (count <= due.batch_max && bytes <= bytes_max)
+            count == 1 || (count <= due.batch_max() && bytes <= bytes_max)
         });
         let notices = Vec::from_iter(fitting.cloned());
         if notices.is_empty() {
@@ -399,6 +424,5 @@ fn fill(group: &mut Vec<(&String, &Due)>, bytes_max: usize) -> Batch {
         batch.alerts.push(((*alert).clone(), notices));
         batch.blocked_for = batch.blocked_for.max(due.blocked_for);
     }
-    group.drain(..batch.alerts.len());
     batch
 }

@@ -9,10 +9,11 @@
 //! - The records that several nodes have of one event give one message.
 //! - Every message about an episode has the start time that was first announced, because receivers tell episodes apart
 //!   by their start times.
-//! - Only a node in a minority is the first to announce a provisional episode.
+//! - A provisional episode is announced only if it is upheld, and dropped only if it is refuted.
 
 use super::groups::Groups;
 use super::notice::Notice;
+use crate::episodes::review::{Reviews, Verdict};
 use crate::log::episode::{End, Episode, Kind};
 use crate::log::{Certainty, Entry, Log, LogItem};
 use crate::protocol::output::DropReason;
@@ -62,11 +63,13 @@ pub(crate) struct Planner<'a, 'v> {
     pub(crate) receiver: &'a str,
     pub(crate) destination: &'a Destination,
     pub(crate) inhibitions: &'a Inhibitions,
+    pub(crate) reviews: &'a Reviews,
     /// The IDs of the alerts that were muted, and for which no message has become due since.
     pub(crate) muted: &'a BTreeSet<String>,
     /// Whether this node stands in for unreachable senders. Its copies of other nodes' episodes are then out of date.
     pub(crate) is_stand_in: bool,
-    pub(crate) groups: OnceCell<Groups>,
+    /// The receiver's groups, which are derived from the log when they are first needed.
+    pub(crate) groups: &'a OnceCell<Groups>,
 }
 
 /// The episodes of one alert, and one receiver's entry for that alert, from which a [`Plan`] is derived.
@@ -126,7 +129,7 @@ impl<'a> Planner<'a, '_> {
             let episode = &notice.episode;
             assert!(
                 !self.is_withheld(episode, records.announced),
-                "only a minority first announces a provisional episode: {plan:?}"
+                "a provisional episode is announced only if it is upheld: {plan:?}"
             );
             assert!(
                 !notice.is_firing() || plan.notices.len() == 1,
@@ -244,12 +247,16 @@ impl<'a> Planner<'a, '_> {
             let announced = records.announced.filter(|a| a.id == episode.id);
             let age = self.view.now() - item.changed;
 
-            if self.is_withheld(episode, records.announced) {
-                let is_told = records.announced.is_some() || records.has_resolved(episode);
-                let is_dropped = self.is_owed(episode) && !is_told;
-                plan.settled
-                    .push((episode.id, is_dropped.then_some(DropReason::Provisional)));
-                continue;
+            match self.verdict(episode, records.announced) {
+                Verdict::Upheld => {}
+                Verdict::Awaited => continue,
+                Verdict::Refuted => {
+                    let is_told = records.announced.is_some() || records.has_resolved(episode);
+                    let is_dropped = self.is_owed(episode) && !is_told;
+                    plan.settled
+                        .push((episode.id, is_dropped.then_some(DropReason::Refuted)));
+                    continue;
+                }
             }
             if let Some(successor) = records.open.iter().find(|o| episode.is_same_event(o)) {
                 let is_told = records.is_confirmed()
@@ -501,14 +508,18 @@ impl<'a> Planner<'a, '_> {
         end.is_some_and(|end| end.owed.contains(self.receiver)) && self.route(episode).is_some()
     }
 
-    /// Returns whether the receiver must not hear of `episode` from this node. Only the minority that recorded a provisional
-    /// episode may announce it. Other nodes would see a real alert themselves. `announced` is the episode that the receiver
-    /// may count as firing, which is never withheld.
+    /// Returns whether the receiver must not hear of `episode`, at least for now.
     fn is_withheld(&self, episode: &Episode, announced: Option<&Episode>) -> bool {
-        let is_of_own_minority = self.view.is_minority() && self.view.is_up(episode.id.origin);
-        episode.is_provisional()
-            && !is_of_own_minority
-            && announced.is_none_or(|announced| announced.id != episode.id)
+        self.verdict(episode, announced) != Verdict::Upheld
+    }
+
+    /// Returns what the history says about `episode`. That does not matter for the `announced` episode, which the receiver
+    /// may count as firing.
+    fn verdict(&self, episode: &Episode, announced: Option<&Episode>) -> Verdict {
+        match announced {
+            Some(announced) if announced.id == episode.id => Verdict::Upheld,
+            _ => self.reviews.verdict(self.view, episode),
+        }
     }
 }
 

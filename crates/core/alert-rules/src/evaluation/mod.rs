@@ -7,4 +7,4 @@ pub mod buffer;
 pub mod context;
 pub mod gap;
 pub mod observation;
-pub(crate) mod ranges;
+pub mod ranges;

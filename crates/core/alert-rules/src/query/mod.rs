@@ -65,8 +65,23 @@ pub struct EvaluateRule {
     pub reads_records: bool,
     /// Whether there is a target that no running node may poll.
     pub has_unpolled: bool,
-    /// The orphaned episodes that the result will confirm or end. Empty in a request for this node's own series groups.
+    /// Who gets the result.
+    pub purpose: Purpose,
+    /// The episodes that the result decides about. Empty in a request for this node's own series groups.
     pub episodes: Vec<EpisodeId>,
+}
+
+/// Why a rule is evaluated by queries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// To update this node's own series groups.
+    Alerts,
+    /// To confirm or end episodes that have lost their evaluator.
+    Orphans,
+    /// To find out whether the condition of provisional episodes has held. The past must include the operand.
+    Review,
+    /// To find out when no member was running.
+    Blackout,
 }
 
 /// The result of [`EvaluateRule`].
@@ -136,7 +151,27 @@ impl EvaluateRule {
             reach: Duration::ZERO,
             reads_records: false,
             has_unpolled: false,
+            purpose: Purpose::Alerts,
             episodes: Vec::new(),
+        }
+    }
+
+    /// Returns a request that is only about the past of `rule` at `steps`.
+    pub fn of_past(
+        rule: &Arc<CompiledRule>,
+        instances: BTreeSet<String>,
+        steps: Steps,
+        purpose: Purpose,
+    ) -> EvaluateRule {
+        EvaluateRule {
+            past: Some(steps),
+            is_active: false,
+            purpose,
+            ..EvaluateRule::present(
+                rule,
+                instances,
+                steps.start + steps.step * (steps.count - 1),
+            )
         }
     }
 
@@ -230,6 +265,17 @@ impl Steps {
         let start = round_down(after, step) + step;
         let count = before.since(start).div_duration_f64(step).ceil() as u32;
         (count > 0).then_some(Steps { start, step, count })
+    }
+
+    /// Returns steps of whole seconds from `start` up to `end`, as fine as `STEPS_MAX` allows.
+    pub fn covering(start: Timestamp, end: Timestamp) -> Steps {
+        let span = end.since(start);
+        let step = Duration::from_secs(span.as_secs() / u64::from(STEPS_MAX) + 1);
+        Steps {
+            start: start.whole_millis(),
+            step,
+            count: span.div_duration_f64(step) as u32 + 1,
+        }
     }
 
     /// Returns the time of each step, in ascending order.

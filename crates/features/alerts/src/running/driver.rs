@@ -25,6 +25,8 @@ const STEP_INTERVAL_MAX: Duration = Duration::from_millis(1_100);
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The shortest time between steps, which bounds the cost of a fast series.
 const STEP_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// A step looks at all alerts. After a long one, the tasks that deliver its messages get this many times as long.
+const PAUSE_PER_STEP: u32 = 20;
 /// The time between updates of the problems in `peermon status`.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time between updates of metrics, and between removals of expired series.
@@ -97,8 +99,8 @@ pub(crate) async fn run(service: Arc<Service>) {
                     continue;
                 }
             }
-            // After a long step, the tasks that deliver its messages get as much time.
-            next_step = stepped + (stepped - began).clamp(STEP_INTERVAL_MIN, STEP_INTERVAL_MAX);
+            let pause = (stepped - began) * PAUSE_PER_STEP;
+            next_step = stepped + pause.clamp(STEP_INTERVAL_MIN, STEP_INTERVAL_MAX);
         }
         // Only the wall clock runs while the machine is suspended.
         let pause = stepped.elapsed().max(now().since(stepped_at));

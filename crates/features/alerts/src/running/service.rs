@@ -147,6 +147,13 @@ impl Service {
         self.with(function)
     }
 
+    /// Sends what can follow from a reply of a peer or a receiver, without waiting for the next step.
+    fn continue_sending(self: &Arc<Self>) {
+        if !self.is_stopping.load(Ordering::Relaxed) && !self.is_damaged.load(Ordering::Relaxed) {
+            self.execute(self.with(Alerter::continue_sending));
+        }
+    }
+
     /// Waits for a call to [`Service::update`].
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
@@ -232,8 +239,12 @@ impl Service {
                 self.update(|alerter, moment| {
                     alerter.handle_claim_reply(moment, peer, claim.attempt(), reply.as_ref());
                 });
+                self.continue_sending();
             }
-            Output::Send(attempt, notification) => self.deliver(attempt, notification).await,
+            Output::Send(attempt, notification) => {
+                self.deliver(attempt, notification).await;
+                self.continue_sending();
+            }
             Output::Probe(receiver) => {
                 let outcome = panic::catch_async(Box::pin(delivery::probe(cx, &receiver))).await;
                 let outcome = outcome.unwrap_or(SendOutcome::Accepted);

@@ -30,6 +30,13 @@ macro_rules! cases {
 
 cases! {
     node_down: in_cluster(async |sim| sim.crash(STANDBY));
+    #[ignore = "system: slow simulation"]
+    zone_unreachable: in_cluster(async |sim| {
+        sim.host(STANDBY).options = &[("zone", "annex")];
+        sim.restart(STANDBY).await;
+        pass(30).await;
+        sim.crash(STANDBY);
+    });
     node_stopped: in_cluster(async |sim| sim.stop(STANDBY).await);
     #[ignore = "system: slow simulation"]
     node_overdue: in_cluster(async |sim| sim.stop(STANDBY).await);

@@ -1,7 +1,7 @@
 //! Receivers and senders that fail.
 
 use super::run_episode;
-use crate::harness::{ADMIN, OWNER, PLAIN, Path, STANDBY, Sim, pass, run};
+use crate::harness::{ADMIN, OWNER, Path, STANDBY, Sim, pass, run};
 use peermon_alert::SEND_TIMEOUT;
 use peermon_alerts::api::AlertSettingKind;
 use serde_json::json;
@@ -56,31 +56,51 @@ fn reminders_stop_while_the_node_is_down() {
 #[test]
 #[ignore = "system: slow simulation"]
 fn alert_that_the_receiver_cannot_process_does_not_block_its_group() {
-    for status in [400, 500] {
-        run(4, async |sim| {
-            let odd = sim.key("fault", STANDBY);
+    for status in [Some(400), Some(429), Some(500), Some(502), None] {
+        run(3, async |sim| {
+            let odd = format!("{} 7", sim.key("fault", STANDBY));
             sim.receiver().rejects = Some((odd.clone(), status));
-            sim.set_all_faulty(true);
-            pass(20).await;
-            // Only another message shows that a general error is no outage.
-            sim.crash(PLAIN);
-            pass(100).await;
-            let mut expected = sim.keys("fault", sim.hosts());
-            expected.insert(sim.key("node-down", PLAIN));
-            expected.remove(&odd);
-            assert_eq!(sim.told_firing(), expected);
+            sim.host(STANDBY).units = 0..40;
+            sim.host(STANDBY).is_faulty = true;
+            pass(if status.is_some() { 90 } else { 170 }).await;
+            let told = sim.told_firing();
+            let count = told.iter().filter(|key| key.starts_with("fault")).count();
+            assert_eq!((count, told.contains(&odd)), (39, false), "{status:?}");
 
-            assert_eq!(sim.metric(OWNER, "peermon_alert_receiver_owed").await, 1.0);
+            sim.host(ADMIN).is_faulty = true;
+            pass(20).await;
+            assert!(sim.told_firing().contains(&sim.key("fault", ADMIN)));
+            pass(40).await;
             let problems = sim.problems(OWNER).await;
             let problem = &problems["alerts.receiver.hook"];
-            assert_eq!(
-                problem.contains("it refuses the alert"),
-                status == 400,
-                "{problem}"
-            );
+            assert!(problem.contains("it refuses the alert"), "{problem}");
             assert!(!problem.contains("others"), "{problem}");
+
+            sim.receiver().rejects = None;
+            pass(if status == Some(400) { 300 } else { 80 }).await;
+            assert!(sim.told_firing().contains(&odd), "{status:?}");
         });
     }
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn receiver_that_is_down_is_not_flooded_during_or_after_the_search() {
+    run(1, async |sim| {
+        sim.remove(AlertSettingKind::Rule, "monitoring-problem")
+            .await;
+        sim.receiver().is_down = true;
+        sim.host(OWNER).units = 0..40;
+        sim.host(OWNER).is_faulty = true;
+        pass(300).await;
+        let attempts = sim.receiver().attempts;
+        assert!((10..=25).contains(&attempts), "{attempts}");
+
+        sim.receiver().is_down = false;
+        pass(30).await;
+        assert_eq!(sim.told_firing().len(), 40);
+        assert_eq!(sim.messages().len(), 2);
+    });
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! Nodes that fail, stop or are cut off.
 
 use super::HOUR;
-use crate::harness::{OWNER, PLAIN, RECEIVER, STANDBY, pass, run};
+use crate::harness::store::COUNTER_PATH;
+use crate::harness::{OWNER, PLAIN, Path, RECEIVER, STANDBY, pass, run};
 use peermon_alerts::api::AlertSettingKind;
 use peermon_api::query::Evaluate;
+use serde_json::json;
 
 #[test]
 #[ignore = "system: slow simulation"]
@@ -29,6 +31,67 @@ fn node_that_does_not_return_after_a_power_failure_is_reported() {
         pass(40).await;
         sim.check_all_resolved(2);
     });
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn zone_that_is_cut_off_is_one_alert() {
+    run(5, async |sim| {
+        for host in 3..5 {
+            sim.host(host).options = &[("zone", "annex")];
+            sim.restart(host).await;
+        }
+        pass(60).await;
+        (3..5).for_each(|host| sim.host(host).path_to_receiver = Path::Dropped);
+        sim.partition(&[3, 4]);
+        pass(100).await;
+        assert_eq!(sim.told_firing(), ["zone-unreachable".into()].into());
+        assert_eq!(
+            sim.last_text("zone-unreachable"),
+            "Zone annex is unreachable, with 2 of its nodes"
+        );
+
+        sim.partition(&[]);
+        (3..5).for_each(|host| sim.host(host).path_to_receiver = Path::Open);
+        pass(100).await;
+        sim.check_all_resolved(2);
+    });
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn power_cut_of_all_nodes_resolves_no_alert_that_still_holds() {
+    for size in [1, 3] {
+        run(size, async |sim| {
+            sim.remove_all_rules().await;
+            let targets = json!([{"targets": ["10.0.1.1:1", "10.0.1.1:2"]}]);
+            let job = json!({"static_configs": targets, "metrics_path": COUNTER_PATH});
+            sim.add_job("app", OWNER, job).await;
+            sim.apply(json!({"rules": {
+                "host": {"when": "sum_over_time(fault[2m]) > 5"},
+                "rate": {"when": "rate(scrapes[1m]) > 0.15"},
+                "increase": {"when": "increase(scrapes[3m]) > 25", "for": "20s"},
+                "sum": {"when": "sum(rate(scrapes[1m])) > 0.3"},
+                "record": {"when": "rate(scrapes[1m])", "record": "scrapes:rate"},
+                "recorded": {"when": "scrapes:rate > 0.15"},
+            }}))
+            .await;
+            sim.host(OWNER).is_faulty = true;
+            pass(200).await;
+            let firing = sim.told_firing();
+            assert_eq!(firing.len(), 8, "{firing:?}");
+
+            sim.crash_all();
+            pass(100).await;
+            sim.restart_each(0..size).await;
+            pass(270).await;
+            assert!(sim.notices().all(|notice| notice.is_firing()));
+
+            sim.host(OWNER).is_faulty = false;
+            pass(130).await;
+            assert_eq!(sim.told_firing(), &firing - &sim.keys("host", 0..1));
+        });
+    }
 }
 
 #[test]

@@ -443,7 +443,7 @@ impl Sim {
 
         let mut rules = default_rules();
         for (name, rule) in &mut rules {
-            rule.enabled = name.starts_with("node-");
+            rule.enabled = name.starts_with("node-") || name == "zone-unreachable";
         }
         self.apply(json!({"rules": rules})).await;
         self.set_rule("fault", "fault > 0").await;

@@ -67,8 +67,10 @@ pub(crate) struct Receiver {
     pub(crate) delay: Duration,
     /// The size above which it refuses a body.
     pub(crate) body_bytes_max: Option<usize>,
-    /// An alert that it cannot process, and its status for a message that has it.
-    pub(crate) rejects: Option<(String, u16)>,
+    /// An alert that it cannot process, and its status for a message that has it. Without a status, it hangs.
+    pub(crate) rejects: Option<(String, Option<u16>)>,
+    /// The number of messages that it was sent, including those that it did not take.
+    pub(crate) attempts: usize,
     /// The IDs of all messages, including those that it did not take.
     pub(crate) attempted_ids: BTreeSet<String>,
 }
@@ -124,7 +126,10 @@ impl Site for ScriptedSite {
         let status = status.map(|()| self.answer(sender, &request));
         Box::pin(async move {
             tokio::time::sleep(delay).await;
-            Ok((status?, Vec::new()))
+            match status? {
+                Some(status) => Ok((status, Vec::new())),
+                None => std::future::pending().await,
+            }
         })
     }
 
@@ -146,15 +151,15 @@ impl Site for ScriptedSite {
 }
 
 impl ScriptedSite {
-    /// Returns the HTTP status.
-    fn answer(&self, sender: usize, request: &HttpRequest) -> u16 {
+    /// Returns the HTTP status, or `None` if the request hangs.
+    fn answer(&self, sender: usize, request: &HttpRequest) -> Option<u16> {
         let mut receiver = self.receiver.lock();
         if receiver.missing_url.as_ref() == Some(&request.url) {
-            return 404;
+            return Some(404);
         }
         // The daemon probes the front page.
         if ![WEBHOOK, LOCAL_WEBHOOK].contains(&request.url.as_str()) {
-            return if receiver.is_down { 503 } else { 200 };
+            return Some(if receiver.is_down { 503 } else { 200 });
         }
 
         let payload: Value = serde_json::from_slice(&request.body).expect("JSON");
@@ -166,9 +171,10 @@ impl ScriptedSite {
             notices: alerts.iter().map(Notice::parse).collect(),
         };
         receiver.attempted_ids.insert(message.id.clone());
+        receiver.attempts += 1;
 
         if receiver.is_down {
-            500
+            Some(500)
         } else if let Some((key, status)) = &receiver.rejects
             && message.notices.iter().any(|notice| notice.key == *key)
         {
@@ -177,11 +183,11 @@ impl ScriptedSite {
             .body_bytes_max
             .is_some_and(|max| request.body.len() > max)
         {
-            413
+            Some(413)
         } else {
             self.messages.lock().push(message);
             self.arrival.notify_waiters();
-            200
+            Some(200)
         }
     }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::testing::{Site, fired};
+use crate::testing::{ALERT, Site, fired};
 
 /// Follows an alert about members on `n1`, in steps of 5 s.
 ///
@@ -11,6 +11,7 @@ fn states(alert: &str, network: &str) -> String {
     let mut log = site.log(&[]);
     let mut opener = Opener::default();
     let firing = fired(1, 0).alert;
+    let rule = CompiledRule::internal(ALERT, "peermon_member_state == 1".into());
     let states = alert.chars().zip(network.chars()).map(|(symbol, network)| {
         site.seconds += 5;
         site.set_minority(network == 'm');
@@ -27,7 +28,7 @@ fn states(alert: &str, network: &str) -> String {
                         is_observed,
                         can_move: false,
                     },
-                    rule: None,
+                    rule: Some(&rule),
                     is_posted: false,
                 };
                 opener.follow(&view, &candidate, true, &mut log);
@@ -38,7 +39,7 @@ fn states(alert: &str, network: &str) -> String {
                     ..Alert::clone(&firing)
                 });
                 let changes = std::iter::once(resolved.into());
-                opener.end(&view, changes, &BTreeMap::new(), &mut log);
+                opener.end(&view, changes, &BTreeMap::new(), |_, _| false, &mut log);
             }
             _ => {}
         }

@@ -12,6 +12,8 @@ struct Case {
     /// Whether that message may not have arrived.
     is_in_doubt: bool,
     is_minority: bool,
+    /// What the history says about all provisional episodes.
+    verdict: Verdict,
     is_silenced: bool,
     is_origin_revoked: bool,
     /// The seconds for which the log has been unchanged.
@@ -68,9 +70,10 @@ fn check(case: Case, expected: &str) {
         receiver: RECEIVER,
         destination: &view.router.destinations()[RECEIVER],
         inhibitions: &Inhibitions::default(),
+        reviews: &Reviews::with_verdict(&episodes, case.verdict),
         muted: &BTreeSet::new(),
         is_stand_in: false,
-        groups: OnceCell::new(),
+        groups: &OnceCell::new(),
     };
     assert_eq!(describe(&planner.plan(ALERT)), expected);
 }
@@ -193,7 +196,7 @@ fn episode_that_may_be_over_is_not_announced() {
 }
 
 #[test]
-fn only_a_minority_first_announces_a_provisional_episode() {
+fn provisional_episode_is_sent_by_its_minority_or_once_it_is_upheld() {
     let open = || unannounced([fired(2, 10).provisional()]);
     let ended = || unannounced([fired(2, 10).provisional().until(50)]);
     check(open(), "");
@@ -204,7 +207,14 @@ fn only_a_minority_first_announces_a_provisional_episode() {
         },
         "announce 10",
     );
-    check(ended(), "drop n2 as Provisional");
+    check(ended(), "");
+    for (verdict, if_open, if_ended) in [
+        (Verdict::Upheld, "announce 10", "report 10..50"),
+        (Verdict::Refuted, "", "drop n2 as Refuted"),
+    ] {
+        check(Case { verdict, ..open() }, if_open);
+        check(Case { verdict, ..ended() }, if_ended);
+    }
     check(
         Case {
             is_minority: true,

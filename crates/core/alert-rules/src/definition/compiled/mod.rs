@@ -132,6 +132,19 @@ impl CompiledRule {
         }
     }
 
+    /// Compiles a query that the daemon itself asks of the history.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `when` is invalid.
+    pub fn internal(name: &str, when: String) -> Arc<CompiledRule> {
+        let rule = AlertRule {
+            when,
+            ..AlertRule::default()
+        };
+        Arc::new(CompiledRule::new(name, &rule).expect("the query is valid"))
+    }
+
     /// Returns where the rule is evaluated.
     pub fn scope(&self) -> Scope {
         self.scope
@@ -196,11 +209,12 @@ impl CompiledRule {
             && self.selectors().all(members::follows_state)
     }
 
-    /// Returns whether the rule can fire because a polling node cannot reach a target. That is so if the rule tests for
-    /// absent series, or selects a metric such as `up`.
+    /// Returns whether the rule can fire because a node cannot reach a target or a member. That is so if the rule tests for
+    /// absent series, or selects the state of members or a metric such as `up`.
     pub fn reads_reachability(&self) -> bool {
         let is_reachability = |name: &str| REACHABILITY.contains(&name);
         self.when.query.is_absence()
+            || self.selectors().any(members::is_selected)
             || self
                 .selectors()
                 .any(|selector| selector.name().is_some_and(is_reachability))

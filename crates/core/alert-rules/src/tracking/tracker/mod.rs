@@ -82,6 +82,9 @@ struct Tracked {
     /// this node was renamed. `None` if the alert is not waiting for data.
     #[serde(skip)]
     restored: Option<Timestamp>,
+    /// When this firing alert was restored, if the samples of the time before are missing.
+    #[serde(skip)]
+    refilling_since: Option<Timestamp>,
     /// When the alert's target was first polled after the alert was restored.
     #[serde(skip)]
     polled: Option<Timestamp>,
@@ -310,7 +313,7 @@ impl Tracker {
                 return None;
             }
             let mut verdict = tracked.judge(eval, labels, &results)?;
-            if tracked.awaits_data(eval, &verdict) {
+            if tracked.awaits_data(eval, &verdict) || tracked.awaits_full_window(eval, &verdict) {
                 return None;
             }
             if let Some(time) = tracked.restored.take() {
@@ -612,7 +615,14 @@ impl Tracker {
 
     /// Rebuilds the alerts after a restart from `saved`, the entries from [`Tracker::take_unsaved`], oldest first.
     /// Unless `keeps_pending` is set, pending alerts are dropped, so their `for` counts from zero at the next match.
-    pub fn restore(&mut self, now: Timestamp, saved: Vec<SavedAlert>, keeps_pending: bool) {
+    /// If the daemon `has_lost_samples` while it was down, a firing alert ends only once the rule's window has filled again.
+    pub fn restore(
+        &mut self,
+        now: Timestamp,
+        saved: Vec<SavedAlert>,
+        keeps_pending: bool,
+        has_lost_samples: bool,
+    ) {
         let is_kept = |tracked: &Tracked| {
             keeps_pending || tracked.lifecycle.state() != Some(AlertState::Pending)
         };
@@ -623,6 +633,7 @@ impl Tracker {
             };
             let tracked = Tracked {
                 restored: Some(now),
+                refilling_since: (has_lost_samples && tracked.lifecycle.is_firing()).then_some(now),
                 last: None,
                 ..tracked
             };

@@ -371,6 +371,14 @@ impl Tracked {
             && self.polled.is_none_or(|time| now < time + grace_polled)
     }
 
+    /// Returns whether `verdict` would end this restored alert while the rule's window still includes the daemon's downtime.
+    pub(super) fn awaits_full_window(&self, eval: &EvalContext<'_>, verdict: &Verdict) -> bool {
+        let window = eval.rule.window().min(HOLD_MAX);
+        verdict.reading != Reading::Matched
+            && self.lifecycle.is_firing()
+            && (self.refilling_since).is_some_and(|time| eval.snapshot.wall < time + window)
+    }
+
     /// Updates the alert's state, timers and texts according to `verdict`, from the evaluation for the time `now`.
     /// Returns a transition if the alert has fired, begun to flap or ended.
     pub(super) fn update(

@@ -5,8 +5,8 @@ use super::shared::Shared;
 use crate::evaluation::metrics::rule_metric;
 use peermon_alert::preview::{RangeSeries, Ranges};
 use peermon_alert::{
-    CompiledRule, Condition, Element, EvaluateRule, Inputs, Outcome, RuleResult, SHORT_READ_MAX,
-    Scope, Steps,
+    CompiledRule, Condition, Element, EvaluateRule, Inputs, Outcome, Purpose, RuleResult,
+    SHORT_READ_MAX, Scope, Steps,
 };
 use peermon_api::Error;
 use peermon_api::history::HistoryGap;
@@ -215,9 +215,8 @@ impl<'a> Queries<'a> {
         if past.is_none() {
             return Ok(());
         }
-        result.past.when = self
-            .condition(rule.when(), *past, rule.clear().is_some())
-            .await?;
+        let needs_operand = rule.clear().is_some() || self.request.purpose == Purpose::Review;
+        result.past.when = self.condition(rule.when(), *past, needs_operand).await?;
         if let Some(clear) = rule.clear() {
             result.past.clear = self.condition(clear, *past, false).await?;
         }
