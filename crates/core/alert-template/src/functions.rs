@@ -1,6 +1,7 @@
 //! The built-in functions of Go templates, and the template functions that both Prometheus and Alertmanager add.
 
 use crate::format;
+use crate::markup::Markup;
 use crate::methods;
 use crate::run::{
     Dialect, EXAMPLE, Mode, Outcome, Run, STEP_WORK, TemplateError, invalid, mismatch,
@@ -161,10 +162,12 @@ fn common(run: &mut Run<'_>, name: &str, arguments: &[Value]) -> Outcome {
             let plain = print(run, arguments, false)?;
             run.allocate(ESCAPED_BYTES * plain.len())?;
             match name {
-                "html" if run.is_html => Value::Html(gotmpl::html_escape(&plain).into()),
+                "html" if run.markup == Markup::Html => {
+                    Value::Html(gotmpl::html_escape(&plain).into())
+                }
                 "html" => text(gotmpl::html_escape(&plain)),
                 "js" => text(gotmpl::js_escape(&plain)),
-                _ if run.is_html => Value::Url(gotmpl::url_encode(&plain).into()),
+                _ if run.markup == Markup::Html => Value::Url(gotmpl::url_encode(&plain).into()),
                 _ => text(gotmpl::url_encode(&plain)),
             }
         }

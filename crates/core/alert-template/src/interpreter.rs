@@ -5,6 +5,7 @@
 
 use crate::functions;
 use crate::html;
+use crate::markup::Markup;
 use crate::methods;
 use crate::parse::{BODY, Definitions};
 use crate::run::{Dialect, Findings, Mode, Outcome, Run, STEP_WORK, TemplateError, take};
@@ -156,11 +157,11 @@ impl<'t, 'r> Interpreter<'t, 'r> {
         let value = self.pipe(pipe, dot)?;
         match value {
             _ if !pipe.decl.is_empty() => self.bind(pipe, value.clone(), value),
-            Value::Nil if self.run.is_html => Ok(()),
+            Value::Nil if self.run.markup == Markup::Html => Ok(()),
             Value::Nil => self.write("<no value>"),
             _ => {
                 let mut text = self.run.render(&value)?;
-                if self.run.is_html {
+                if self.run.markup == Markup::Html {
                     text = html::escape(&mut self.run, &self.output, &value, text)?;
                 }
                 self.write(&text)

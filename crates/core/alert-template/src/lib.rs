@@ -5,6 +5,7 @@ mod functions;
 mod go_time;
 mod html;
 mod interpreter;
+mod markup;
 mod methods;
 mod notification;
 mod parse;
@@ -16,7 +17,8 @@ mod tests;
 mod value;
 mod zone;
 
-pub use notification::{AlertData, Data, Markup, Templates};
+pub use markup::Markup;
+pub use notification::{AlertData, Data, Templates};
 pub use rule::{Checked, check, expand};
 pub use rule::{Context, Queries, Samples, expand_with};
 pub use run::TemplateError;

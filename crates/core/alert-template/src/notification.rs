@@ -3,6 +3,7 @@
 use crate::functions::store;
 use crate::go_time::{Location, Time};
 use crate::interpreter;
+use crate::markup::Markup;
 use crate::methods;
 use crate::parse::{BODY, Definitions, parse};
 use crate::reason::Reason;
@@ -37,6 +38,7 @@ const DIALECT: Dialect = Dialect {
         "list",
         "mustToDate",
         "now",
+        "plainText",
         "routeLabels",
         "safeUrl",
         "since",
@@ -66,15 +68,6 @@ pub struct Templates {
     custom: Definitions,
     findings: Findings,
     locations: Vec<Arc<Location>>,
-}
-
-/// Whether the values that a template inserts into its output are escaped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Markup {
-    /// Values are written without escaping.
-    Text,
-    /// Values are HTML-escaped, unless they pass through `safeHtml`.
-    Html,
 }
 
 /// The content of a message as a template or a webhook receives it. The fields follow Alertmanager's type `Data`.
@@ -197,7 +190,7 @@ impl Templates {
     }
 
     /// Expands `text`, the template of one field of a message such as its title, with the message's `data`. `markup`
-    /// says whether inserted values are escaped for HTML.
+    /// says how inserted values are escaped.
     ///
     /// # Errors
     ///
@@ -208,7 +201,7 @@ impl Templates {
         }
         let run = Run {
             budget: DIALECT.budget,
-            is_html: markup == Markup::Html,
+            markup,
             now: data.time,
             route_labels: Some(&data.route_labels),
             locations: &self.locations,
@@ -370,6 +363,11 @@ fn call(run: &mut Run<'_>, name: &str, arguments: &[Value]) -> Outcome {
                 .and_then(|labels| labels.get(&**name))
                 .map_or("", String::as_str),
         ),
+        ("plainText", [Text(input)]) => {
+            let escaped = run.markup.escape(input);
+            run.allocate(escaped.len() - input.len())?;
+            text(escaped)
+        }
         ("trimSpace", [Text(input)]) => text(input.trim()),
         _ => return Err(mismatch(name, arguments)),
     })

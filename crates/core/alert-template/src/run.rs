@@ -2,6 +2,7 @@
 //! errors.
 
 use crate::go_time::Location;
+use crate::markup::Markup;
 use crate::value::Value;
 use peermon_model::Timestamp;
 use std::collections::BTreeSet;
@@ -119,8 +120,8 @@ pub(super) struct Run<'a> {
     pub(super) mode: Mode,
     pub(super) budget: Budget,
     pub(super) findings: Findings,
-    /// Whether the output is HTML, so that values must be escaped as they are written to it.
-    pub(super) is_html: bool,
+    /// The language of the output. In HTML, values are escaped as they are written to it.
+    pub(super) markup: Markup,
     pub(super) now: Timestamp,
     pub(super) locations: &'a [Arc<Location>],
     pub(super) external_url: &'a str,
