@@ -89,6 +89,7 @@ impl Listeners {
                 ListenerState::Waiting(problem) => problems.push(problem),
             }
         }
+        self.cx.api_addresses.send_replace(urls.clone());
         urls.extend(self.dns.iter().flat_map(|dns| dns.urls.clone()));
 
         let problem = (!problems.is_empty()).then(|| problems.join(". "));

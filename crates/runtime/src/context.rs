@@ -74,6 +74,8 @@ pub struct Context {
         watch::Sender<std::collections::BTreeMap<&'static str, std::time::Duration>>,
     /// Changes whenever samples of the past have been added to this node's history.
     pub history_imports: watch::Sender<()>,
+    /// The URLs and the socket path at which the API and the web UI listen now.
+    pub api_addresses: watch::Sender<Vec<String>>,
     /// The source of timers for periodic work.
     pub rounds: crate::Rounds,
     /// Whether the daemon has died repeatedly. A feature must then neither load nor delete input that could be the cause.
@@ -109,6 +111,7 @@ impl Context {
             targets: Targets::default(),
             idle_intervals: watch::Sender::default(),
             history_imports: watch::Sender::default(),
+            api_addresses: watch::Sender::default(),
             rounds: crate::Rounds::default(),
             is_in_safe_mode: false,
             thread: None,

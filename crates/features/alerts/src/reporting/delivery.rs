@@ -173,7 +173,7 @@ fn message(cx: &Context, notification: Notification, receiver: Option<&AlertRece
     let templates = settings::routing(cx).compile_templates();
     let base_url = match receiver.and_then(|receiver| receiver.link.as_ref()) {
         Some(link) => link.trim_end_matches('/').into(),
-        None => links::base_url(&cx.host.table()),
+        None => links::base_url(&cx.host.table(), &cx.api_addresses.borrow()),
     };
     Message {
         notification,
