@@ -21,6 +21,7 @@ const ORIGINAL: &str = "original";
 const OF_NODE: &[&str] = &[
     ADDRESSES,
     "alerts.jsonl",
+    "deferred-mail.json",
     "export",
     "former-names",
     "history",

@@ -33,7 +33,7 @@ use configuration::config;
 use editing::{edit, unmatched};
 use inspection::{preview, reach, routes, state, why, windows};
 use peermon_runtime::{Context, Feature};
-use running::{driver, service};
+use running::{deferred_mail, driver, service};
 
 /// The alerts feature.
 pub const FEATURE: Feature = Feature {
@@ -54,4 +54,5 @@ fn start(cx: &Context) {
     routes::register(cx);
     alertmanager::register(&service);
     cx.supervise("alerts", &service, driver::run);
+    cx.supervise("deferred mail", &service.deferred_mail, deferred_mail::run);
 }

@@ -1,11 +1,16 @@
 //! Commands, as receivers and as actions.
 
 use crate::notify::Error;
+use crate::notify::limit::Limit;
 use crate::notify::message::Message;
 use crate::notify::webhook;
 use peermon_alert::NotifiedAlert;
+use peermon_alert::template::Markup;
 use peermon_outbound::command;
 use std::time::Duration;
+
+/// Linux starts no program with a variable of 128 KiB or more. See execve(2).
+const VARIABLE: Limit = Limit::Bytes(64 << 10);
 
 /// Runs `argv` without a shell. It gets the webhook payload on standard input, and the main
 /// fields in `ALERT_*` environment variables.
@@ -25,7 +30,10 @@ pub(crate) async fn run(
         ("SEVERITY".into(), message.severity().name().into()),
         ("NODE".into(), message.nodes()),
         ("SUBJECT".into(), message.subject()),
-        ("TEXT".into(), message.body()),
+        (
+            "TEXT".into(),
+            message.text_within(VARIABLE, "", Markup::Text),
+        ),
     ];
     if let [
         NotifiedAlert {
@@ -42,7 +50,12 @@ pub(crate) async fn run(
 
     let environment: Vec<_> = variables
         .into_iter()
-        .map(|(name, value)| (format!("ALERT_{name}"), value.replace('\0', "")))
+        .map(|(name, value)| {
+            (
+                format!("ALERT_{name}"),
+                VARIABLE.cut(&value.replace('\0', "")),
+            )
+        })
         .collect();
     let input = webhook::payload(message, 0).to_string() + "\n";
     command::run(argv, &environment, input.as_bytes(), timeout).await?;

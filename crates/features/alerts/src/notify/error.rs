@@ -85,6 +85,13 @@ pub(crate) enum Error {
     Status(StatusCode),
     #[error("the server returned {status}; waiting {} s as it asks", .delay.as_secs())]
     RetryAfter { status: StatusCode, delay: Duration },
+    /// The service has reported an error in the body of its reply.
+    #[error("the server returned {status}, with {}", describe_code(.code.as_deref()))]
+    Complaint {
+        status: StatusCode,
+        code: Option<String>,
+        outcome: Option<SendOutcome>,
+    },
     /// A proxy has not passed a probe on.
     #[error("the server returned {0}")]
     Proxy(StatusCode),
@@ -103,6 +110,9 @@ pub(crate) enum Error {
     /// Describes the refusal of each recipient.
     #[error("{}", .0.join("; "))]
     AllRefused(Vec<String>),
+    /// PagerDuty has not confirmed a step that comes before the event about the alerts.
+    #[error("cannot replace the open incident: {0}")]
+    Replacement(Box<Error>),
     #[error("no response within {:?}", SEND_TIMEOUT)]
     Timeout,
     #[error("the delivery {0}")]
@@ -117,7 +127,17 @@ impl Error {
             Error::Receiver(ReceiverError::Address(_)) => SendOutcome::Refused,
             Error::Connect(error) if is_unreachable(error) => SendOutcome::Unreachable,
             Error::Request(http::Error::Unreachable(_)) => SendOutcome::Unreachable,
-            Error::Status(status) => outcome_of_status(*status),
+            Error::Complaint {
+                outcome: Some(outcome),
+                ..
+            } => *outcome,
+            Error::Complaint { status, .. } if status.is_success() => SendOutcome::Failed,
+            Error::Status(status) | Error::Complaint { status, .. } => outcome_of_status(*status),
+            // The receiver certainly has not heard of the new alerts.
+            Error::Replacement(cause) => match cause.outcome() {
+                SendOutcome::Unconfirmed => SendOutcome::Failed,
+                outcome => outcome,
+            },
             Error::RetryAfter { delay, .. } => SendOutcome::TryLater(Some(*delay)),
             Error::Command(command::Error::Status(..)) | Error::AllRefused(_) => {
                 SendOutcome::Failed
@@ -143,6 +163,12 @@ impl Error {
     }
 }
 
+fn describe_code(code: Option<&str>) -> String {
+    code.map_or("an error in the body".into(), |code| {
+        format!("the error {code}")
+    })
+}
+
 fn is_unreachable(error: &config::Error) -> bool {
     match error {
         config::Error::OAuth2(cause) => is_unreachable(cause),
@@ -150,7 +176,7 @@ fn is_unreachable(error: &config::Error) -> bool {
     }
 }
 
-fn outcome_of_status(status: StatusCode) -> SendOutcome {
+pub(crate) fn outcome_of_status(status: StatusCode) -> SendOutcome {
     match status {
         StatusCode::PAYLOAD_TOO_LARGE => SendOutcome::TooLarge,
         StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => SendOutcome::Refused,

@@ -1,8 +1,9 @@
 //! Expands the options of a receiver for one message.
 
+use crate::notify::limit::Limit;
 use crate::notify::message::Message;
 use crate::notify::{Integration, ReceiverError, ReceiverKind, webhook};
-use peermon_alert::template::{Data, Markup, TemplateError, Templates};
+use peermon_alert::template::{AlertData, Data, Markup, TemplateError, Templates};
 use serde_json::Value;
 use std::sync::OnceLock;
 
@@ -31,10 +32,58 @@ impl<'a> Fields<'a> {
     /// Expands an option, or else the template with the name `default`, unless that is empty.
     pub(crate) fn text(&self, option: Option<String>, default: &str) -> String {
         match option {
-            Some(text) => self.expand(&text, Markup::Text),
+            Some(text) => self.expand(&text, self.markup()),
             None if default.is_empty() => String::new(),
-            None => self.named(default, Markup::Text),
+            None => self.named(default, self.markup()),
         }
+    }
+
+    /// Like [`Fields::text`], for the field that describes the alerts. If that is too long, it has only the first
+    /// alerts, beginning with the news, and ends with the number of the others.
+    pub(crate) fn body(&self, option: Option<String>, default: &str, limit: Limit) -> String {
+        let is_default = option.is_none();
+        let template = option.unwrap_or_else(|| inclusion(default));
+        let markup = self.markup();
+        self.fit(&template, markup, limit).unwrap_or_else(|| {
+            let whole = self.expand(&template, markup);
+            let first = Excerpts::new(self).of(1).expand(&template, markup);
+            // The length of a site's text can have nothing to do with the alerts.
+            match first == whole && !is_default {
+                true => limit.cut(&whole),
+                false => self.message.cut(&first, limit),
+            }
+        })
+    }
+
+    /// Expands a template with as many whole alerts as fit. Returns `None` if not even one does.
+    pub(crate) fn fit(&self, template: &str, markup: Markup, limit: Limit) -> Option<String> {
+        let whole = self.expand(template, markup);
+        if limit.fits(&whole) {
+            return Some(whole);
+        }
+        self.longest_excerpt(limit, |excerpt, count| {
+            let text = excerpt.expand(template, markup);
+            // `.Text` says what it leaves out.
+            let is_complete = ["{{ .Text }}", "{{ plainText .Text }}"]
+                .iter()
+                .any(|own| text.contains(&excerpt.expand(own, markup)));
+            match excerpt.message.omission(count).filter(|_| !is_complete) {
+                Some(line) => format!("{}\n\n{}", text.trim_end(), markup.escape(&line)),
+                None => text,
+            }
+        })
+    }
+
+    /// Returns the longest text of `render` that fits. It gets the fields for the first alerts, and their number.
+    pub(crate) fn longest_excerpt(
+        &self,
+        limit: Limit,
+        render: impl Fn(&Fields<'_>, usize) -> String,
+    ) -> Option<String> {
+        let excerpts = Excerpts::new(self);
+        limit.longest(excerpts.alerts.len(), |count| {
+            render(&excerpts.of(count), count)
+        })
     }
 
     /// Returns a map or a list with all its texts expanded, or null if it is not set.
@@ -69,7 +118,7 @@ impl<'a> Fields<'a> {
     /// Expands a default template. Those are Alertmanager's, whose titles call a closed alert
     /// resolved. Only an imported receiver keeps that title.
     pub(crate) fn named(&self, template: &str, markup: Markup) -> String {
-        let text = self.expand(&format!("{{{{ template {template:?} . }}}}"), markup);
+        let text = self.expand(&inclusion(template), markup);
         let says_closed = self.message.routed_as.is_none() && self.message.is_closed();
         match text.strip_prefix("[RESOLVED]") {
             Some(rest) if says_closed => format!("[CLOSED]{rest}"),
@@ -94,7 +143,7 @@ impl<'a> Fields<'a> {
                 ..Data::default()
             };
             templates
-                .expand("{{ .Text }}", &data, markup)
+                .expand("{{ plainText .Text }}", &data, markup)
                 .unwrap_or_else(|_| error.clone())
         })
     }
@@ -113,14 +162,63 @@ impl<'a> Fields<'a> {
         self.error.into_inner()
     }
 
+    fn markup(&self) -> Markup {
+        match self.integration.kind {
+            ReceiverKind::Slack => Markup::Slack,
+            ReceiverKind::Discord => Markup::Markdown,
+            ReceiverKind::Msteams | ReceiverKind::Msteamsv2 => Markup::Teams,
+            _ => Markup::Text,
+        }
+    }
+
     fn expand_all(&self, value: &mut Value) {
         match value {
-            Value::String(text) => *text = self.expand(text, Markup::Text),
+            Value::String(text) => *text = self.expand(text, self.markup()),
             Value::Array(items) => items.iter_mut().for_each(|item| self.expand_all(item)),
             Value::Object(fields) => fields.values_mut().for_each(|item| self.expand_all(item)),
             _ => {}
         }
     }
+}
+
+/// The parts of a message that is too long, with its alerts in the order in which they are kept.
+struct Excerpts<'a> {
+    integration: &'a Integration,
+    message: Message,
+    alerts: Vec<AlertData>,
+    /// What is true of the whole message, such as its common labels.
+    shared: Data,
+}
+
+impl<'a> Excerpts<'a> {
+    fn new(whole: &Fields<'a>) -> Excerpts<'a> {
+        let message = whole.message.abridged();
+        let mut shared = webhook::data_of(&message, &Vec::from_iter(message.notified()));
+        Excerpts {
+            integration: whole.integration,
+            alerts: std::mem::take(&mut shared.alerts),
+            message,
+            shared,
+        }
+    }
+
+    /// Returns fields whose templates see only the first `count` alerts.
+    fn of(&self, count: usize) -> Fields<'_> {
+        let data = Data {
+            alerts: self.alerts.iter().take(count).cloned().collect(),
+            text: self.message.body_of(count),
+            ..self.shared.clone()
+        };
+        Fields {
+            data: data.into(),
+            ..Fields::new(self.integration, &self.message)
+        }
+    }
+}
+
+/// Returns a template that includes the one with this name.
+pub(crate) fn inclusion(name: &str) -> String {
+    format!("{{{{ template {name:?} . }}}}")
 }
 
 /// Checks the names, types and templates of the options.
@@ -183,12 +281,4 @@ pub(crate) fn without_empty(mut object: Value) -> Value {
         });
     }
     object
-}
-
-/// Cuts a text to a number of characters, the last of which is then an ellipsis.
-pub(crate) fn ellipsis(text: String, characters: usize) -> String {
-    match text.chars().nth(characters) {
-        Some(_) => text.chars().take(characters - 1).chain(['…']).collect(),
-        None => text,
-    }
 }

@@ -1,15 +1,19 @@
 //! The text that all kinds of receiver share.
 
-use peermon_alert::template::Templates;
+use crate::notify::limit::Limit;
+use peermon_alert::template::{Markup, Templates};
 use peermon_alert::{CLOSED_BECAUSE, Notification, NotifiedAlert};
 use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_expr::nodeset;
 use peermon_model::{Timestamp, units};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use url::form_urlencoded::byte_serialize;
 
 /// Alerts described in a message for people. The subject still names all nodes.
 const DETAILS_MAX: usize = 10;
+/// The length of each value in a message that is too long, so that one alert cannot take the room of all others.
+const VALUE: Limit = Limit::Characters(500);
 /// The labels that a message for people has in its subject or in fields of their own.
 const SHOWN_LABELS: [&str; 4] = ["alertname", "instance", "node", "severity"];
 /// The labels that most alerts have and that say nothing, with their values.
@@ -22,6 +26,12 @@ pub(crate) struct Message {
     pub(crate) notification: Notification,
     /// The receiver's name in the route tree. If it has one, messages have Alertmanager's form.
     pub(crate) routed_as: Option<String>,
+    /// Whether the receiver is told of the end of an alert.
+    pub(crate) sends_resolved: bool,
+    /// The mail addresses that still wait for an earlier message, which this one must not overtake.
+    pub(crate) waiting_addresses: BTreeSet<String>,
+    /// Whether long values of its alerts have been cut. See [`Message::abridged`].
+    pub(crate) is_abridged: bool,
     /// The templates that the receiver's options can include.
     pub(crate) templates: Templates,
     /// The name of the sending node.
@@ -116,15 +126,16 @@ impl Message {
     }
 
     pub(crate) fn body(&self) -> String {
-        let mut paragraphs: Vec<_> = self
-            .notified()
-            .take(DETAILS_MAX)
-            .map(|notified| self.details(notified))
-            .collect();
-        if let more @ 1.. = self.alerts().count().saturating_sub(DETAILS_MAX) + self.unlisted() {
-            paragraphs.push(format!("... and {more} more: {}/#/alerts", self.base_url));
-        }
-        let described = self.alerts().take(DETAILS_MAX);
+        self.body_of(DETAILS_MAX)
+    }
+
+    /// Returns a body that describes at most `count` alerts, beginning with the news.
+    pub(crate) fn body_of(&self, count: usize) -> String {
+        let count = count.min(DETAILS_MAX);
+        let described = self.notified().take(count);
+        let mut paragraphs = Vec::from_iter(described.map(|notified| self.details(notified)));
+        paragraphs.extend(self.omission(count));
+        let described = self.alerts().take(count);
         let advice =
             described.filter(|alert| alert.annotations.get("description") != Some(&alert.advice));
         let advice: BTreeSet<_> = advice.map(|alert| alert.advice.clone()).collect();
@@ -133,14 +144,65 @@ impl Message {
         paragraphs.join("\n\n")
     }
 
-    /// Cuts `text` to at most `bytes_max` bytes, and then ends it with a link to all alerts.
-    pub(crate) fn shorten(&self, text: &str, bytes_max: usize) -> String {
-        if text.len() <= bytes_max {
-            return text.into();
+    /// Returns `heading` and the body, with as many alerts as fit. Only the body is escaped here.
+    pub(crate) fn text_within(&self, limit: Limit, heading: &str, markup: Markup) -> String {
+        let render = |body: String| format!("{heading}{}", markup.escape(&body));
+        let whole = render(self.body());
+        if limit.fits(&whole) {
+            return whole;
         }
-        let ending = format!("\n... shortened; see {}/#/alerts", self.base_url);
-        let ending = truncate(&ending, bytes_max / 2);
-        [truncate(text, bytes_max - ending.len()), ending].concat()
+        let abridged = self.abridged();
+        let longest = limit.longest(DETAILS_MAX, |count| render(abridged.body_of(count)));
+        longest.unwrap_or_else(|| self.cut(&render(abridged.body_of(1)), limit))
+    }
+
+    /// Returns a copy in which long values are cut.
+    pub(crate) fn abridged(&self) -> Message {
+        let mut message = self.clone();
+        message.is_abridged = true;
+        let Notification {
+            alerts, unchanged, ..
+        } = &mut message.notification;
+        for notified in alerts.iter_mut().chain(unchanged) {
+            let alert = Arc::make_mut(&mut notified.alert);
+            let values = alert
+                .labels
+                .values_mut()
+                .chain(alert.annotations.values_mut());
+            for value in values.chain([&mut alert.node, &mut alert.message, &mut alert.advice]) {
+                *value = VALUE.cut(value);
+            }
+            alert.link.take_if(|link| !VALUE.fits(link));
+        }
+        message
+    }
+
+    /// Returns the number of alerts that a text with the first `count` leaves out.
+    pub(crate) fn left_out(&self, count: usize) -> usize {
+        self.alerts().count().saturating_sub(count) + self.unlisted()
+    }
+
+    /// Returns the line that says what a text with the first `count` alerts leaves out.
+    pub(crate) fn omission(&self, count: usize) -> Option<String> {
+        match self.left_out(count) {
+            0 if self.is_abridged => Some(format!("... shortened; see {}", self.list_link())),
+            0 => None,
+            more => Some(format!("... and {more} more: {}", self.list_link())),
+        }
+    }
+
+    /// Cuts a text about the first alert, and says what is missing.
+    pub(crate) fn cut(&self, text: &str, limit: Limit) -> String {
+        let ending = match self.left_out(1) {
+            0 => format!("\n... shortened; see {}", self.list_link()),
+            more => format!("\n... shortened, and {more} more: {}", self.list_link()),
+        };
+        limit.cut_with(text, &ending)
+    }
+
+    /// Returns the address of the list of all alerts.
+    pub(crate) fn list_link(&self) -> String {
+        format!("{}/#/alerts", self.base_url)
     }
 
     /// Returns the address of a chart from half an hour before the alert to half an hour from now.
@@ -169,19 +231,13 @@ impl Message {
     }
 
     fn details(&self, NotifiedAlert { alert, end, .. }: &NotifiedAlert) -> String {
-        let prefix = match alert.state {
-            AlertState::Resolved if alert.annotations.contains_key(CLOSED_BECAUSE) => "Closed: ",
-            AlertState::Resolved => "Resolved: ",
-            AlertState::Flapping => "Flapping: ",
-            AlertState::Pending | AlertState::Firing => "",
-        };
         let mut fields = vec![
             ("Node".into(), alert.node.clone()),
             (
                 "Severity".into(),
                 alert.labels.get("severity").cloned().unwrap_or_default(),
             ),
-            ("Labels".into(), labels(alert)),
+            ("Labels".into(), join_pairs(labels(alert))),
             ("Started".into(), rfc3339(alert.since)),
             ("Ended".into(), end.map(rfc3339).unwrap_or_default()),
             ("Value".into(), values(alert, alert.value.as_slice())),
@@ -201,7 +257,7 @@ impl Message {
             .map(|(name, _)| name.chars().count())
             .fold(9, usize::max)
             + 2;
-        let mut text = format!("{prefix}{}", alert.message);
+        let mut text = format!("{}{}", state_prefix(alert), alert.message);
         for (name, value) in &fields {
             let value = value.replace('\n', &format!("\n  {:width$}", ""));
             text += &format!("\n  {name:width$}{value}");
@@ -210,18 +266,43 @@ impl Message {
     }
 }
 
+/// Describes an alert in one line, with the node and the labels that its message does not name.
+pub(crate) fn headline(alert: &Alert) -> String {
+    let message = VALUE.cut(&alert.message).replace('\n', " ");
+    let words = BTreeSet::from_iter(message.split([' ', ',', '(', ')', '"']));
+    let pairs = std::iter::once(("node", alert.node.as_str())).chain(labels(alert));
+    let unnamed = pairs.filter(|(_, value)| !value.is_empty() && !words.contains(value));
+    let line = format!("{}{}: {message}", state_prefix(alert), alert.name);
+    match join_pairs(unnamed) {
+        pairs if pairs.is_empty() => line,
+        pairs => format!("{line} ({pairs})"),
+    }
+}
+
+fn state_prefix(alert: &Alert) -> &'static str {
+    match alert.state {
+        AlertState::Resolved if alert.annotations.contains_key(CLOSED_BECAUSE) => "Closed: ",
+        AlertState::Resolved => "Resolved: ",
+        AlertState::Flapping => "Flapping: ",
+        AlertState::Pending | AlertState::Firing => "",
+    }
+}
+
 /// Lists the labels that tell an alert from others.
-fn labels(alert: &Alert) -> String {
+fn labels(alert: &Alert) -> impl Iterator<Item = (&str, &str)> {
     let pairs = alert
         .labels
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()));
-    let is_shown = |(name, value): &(&str, &str)| {
+    let is_shown = move |(name, value): &(&str, &str)| {
         SHOWN_LABELS.contains(name)
             && (matches!(*name, "alertname" | "severity") || *value == alert.node)
     };
-    let telling = pairs.filter(|pair| !is_shown(pair) && !USUAL_LABELS.contains(pair));
-    Vec::from_iter(telling.map(|(name, value)| format!("{name}={value}"))).join(", ")
+    pairs.filter(move |pair| !is_shown(pair) && !USUAL_LABELS.contains(pair))
+}
+
+fn join_pairs<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    Vec::from_iter(pairs.map(|(name, value)| format!("{name}={value}"))).join(", ")
 }
 
 /// Turns the name of an annotation such as `runbook_url` into `Runbook`.
@@ -245,14 +326,9 @@ pub(crate) fn rfc3339(time: Timestamp) -> String {
     whole_seconds.to_rfc3339().unwrap_or_default()
 }
 
-pub(crate) fn truncate(text: &str, bytes: usize) -> &str {
-    &text[..text.floor_char_boundary(bytes)]
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use std::sync::Arc;
 
     pub(crate) fn message(node: &str, text: &str) -> Message {
         let alert = Alert {
@@ -270,6 +346,9 @@ pub(crate) mod tests {
                 ..Notification::default()
             },
             routed_as: None,
+            sends_resolved: true,
+            is_abridged: false,
+            waiting_addresses: BTreeSet::new(),
             templates: Templates::new([].into()),
             sender: "sender".into(),
             base_url: String::new(),

@@ -1,19 +1,33 @@
 //! Delivers alerts to webhooks, mail servers, chat and paging services, and commands.
 //!
 //! Each function makes one attempt. Errors never contain a URL, which can be a secret.
+//!
+//! Each kind of receiver has a module, with the limits of its service and the way to read its replies. They share these:
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `message` | Describes the alerts in peermon's own words |
+//! | `fields` | Expands templates, with as many alerts as fit |
+//! | `limit` | Measures and cuts a text |
+//! | `post`, `reply` | Send a request, and judge the answer |
+//! | `recipients` | Finds out what became of each recipient of a mail |
 
 mod alertmanager;
 pub(crate) mod command;
 mod discord;
 mod error;
 mod fields;
+mod heartbeat;
 mod kind;
+mod limit;
 mod message;
 mod msteams;
 mod ntfy;
 mod options;
 mod pagerduty;
 mod post;
+mod recipients;
+mod reply;
 mod slack;
 mod smtp;
 mod telegram;
@@ -25,6 +39,7 @@ pub(crate) use error::Error;
 pub use error::ReceiverError;
 pub use kind::ReceiverKind;
 pub(crate) use message::Message;
+pub(crate) use recipients::{DeferredMail, MailRefusal};
 
 use fields::Fields;
 use peermon_alert::SendOutcome;
@@ -63,6 +78,8 @@ pub(crate) struct Integration {
 pub(crate) struct Delivery {
     /// Describes each mail address that was refused while others were accepted.
     pub(crate) refusals: Vec<String>,
+    /// The mail for each address that was refused for now. The caller must send it again.
+    pub(crate) deferred: Vec<DeferredMail>,
     /// Describes the first template that failed. Its field had the error and the default text.
     pub(crate) template_error: Option<String>,
 }
@@ -148,13 +165,27 @@ impl Integration {
             None => self.url()?,
         };
         let delivery = match self.kind {
-            ReceiverKind::Smtp => Box::pin(smtp::send(&url, &fields)).await?,
-            _ => self.send_over_http(url, &fields).await?,
+            ReceiverKind::Smtp => Box::pin(recipients::send(&url, &fields)).await?,
+            _ => {
+                Box::pin(self.send_over_http(url, &fields)).await?;
+                Delivery::default()
+            }
         };
         Ok(Delivery {
             template_error: fields.into_error(),
             ..delivery
         })
+    }
+
+    /// Sends mail that [`Integration::send`] has returned as deferred.
+    pub(crate) async fn resend(&self, mail: &DeferredMail) -> Result<(), MailRefusal> {
+        let url = self.url().map_err(Error::from)?;
+        Box::pin(recipients::resend(&url, self, mail)).await
+    }
+
+    /// Returns whether a mail address can be among the recipients.
+    pub(crate) fn may_write_to(&self, address: &str) -> bool {
+        smtp::may_write_to(self, address)
     }
 
     /// Finds out whether the server can be reached, without sending it a message. If the settings are
@@ -188,37 +219,32 @@ impl Integration {
         }
     }
 
-    async fn send_over_http(&self, url: Url, fields: &Fields<'_>) -> Result<Delivery, Error> {
-        let (client, message) = (self.connect(&url).await?, fields.message);
-        let json = |body: Value| client.post(url.clone()).json(&body);
-        let request = match self.kind {
+    async fn send_over_http(&self, url: Url, fields: &Fields<'_>) -> Result<(), Error> {
+        let server = &post::Server {
+            connection: self.connect(&url).await?,
+            url,
+            message: fields.message,
+        };
+        match self.kind {
             ReceiverKind::Webhook => {
                 let options: webhook::Options = self.options();
-                json(match options.payload {
-                    Some(payload) => fields.structured(payload),
-                    None => webhook::payload(message, options.max_alerts),
-                })
+                let body = match options.payload {
+                    Some(templates) => fields.structured(templates),
+                    None => webhook::payload(fields.message, options.max_alerts),
+                };
+                server.send(server.json(&body), None).await
             }
-            ReceiverKind::Slack if fields.are_used() => json(slack::attachment(fields)),
-            ReceiverKind::Slack => {
-                let request = |text: &str| json(slack::payload(text));
-                return post::send_text(&slack::text(message), request, message).await;
-            }
-            ReceiverKind::Ntfy => {
-                let request = |text: &str| ntfy::request(&client, &url, message, text);
-                return post::send_text(&ntfy::text(message), request, message).await;
-            }
-            ReceiverKind::Pagerduty => json(pagerduty::event(fields)),
-            ReceiverKind::Discord => json(discord::payload(fields)),
-            ReceiverKind::Msteams => json(msteams::message_card(fields)),
-            ReceiverKind::Msteamsv2 => json(msteams::adaptive_card(fields)),
-            ReceiverKind::Telegram => json(telegram::payload(fields)),
-            ReceiverKind::Alertmanager => alertmanager::request(&client, &url, message),
-            ReceiverKind::Heartbeat => client.request(reqwest::Method::GET, url.clone()),
+            ReceiverKind::Slack => slack::send(server, fields).await,
+            ReceiverKind::Ntfy => ntfy::send(server).await,
+            ReceiverKind::Pagerduty => pagerduty::send(server, fields).await,
+            ReceiverKind::Discord => discord::send(server, fields).await,
+            ReceiverKind::Msteams | ReceiverKind::Msteamsv2 => msteams::send(server, fields).await,
+            ReceiverKind::Telegram => telegram::send(server, fields).await,
+            ReceiverKind::Alertmanager => alertmanager::send(server).await,
+            ReceiverKind::Heartbeat => heartbeat::send(server).await,
             ReceiverKind::Smtp | ReceiverKind::Command => {
                 unreachable!("a {} receiver does not use HTTP", self.kind.name())
             }
-        };
-        post::send(request, message).await
+        }
     }
 }

@@ -1,10 +1,22 @@
 //! Incoming webhooks of Slack and compatible services.
 
-use crate::notify::fields::{Fields, ellipsis, without_empty};
+use crate::notify::Error;
+use crate::notify::fields::{Fields, without_empty};
+use crate::notify::limit::Limit;
 use crate::notify::message::Message;
+use crate::notify::post::Server;
+use crate::notify::reply::{Complaint, Reply, error_code};
+use peermon_alert::SendOutcome;
+use peermon_alert::template::Markup;
 use serde_json::{Value, json};
 
-const TITLE_CHARACTERS_MAX: usize = 1_024;
+const TITLE: Limit = Limit::Characters(1_024);
+/// Slack splits a longer text into several messages, and cuts a much longer one without an error.
+const TEXT: Limit = Limit::Characters(4_000);
+/// Slack cuts the text of an attachment at about 8,000 bytes, without an error.
+const ATTACHMENT_TEXT: Limit = Limit::Bytes(7_500);
+/// The bodies other than JSON with which Slack and its imitations confirm a message.
+const CONFIRMATIONS: [&str; 5] = ["", "ok", "1", "accepted", "success"];
 
 peermon_outbound::section! {
     pub(crate) struct Options {
@@ -59,20 +71,49 @@ peermon_outbound::section! {
     }
 }
 
-pub(crate) fn text(message: &Message) -> String {
-    // Any user can name a process, and `<!channel>` would notify everyone.
-    let text = format!("*{}*\n{}", message.subject(), message.body());
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
+pub(crate) async fn send(server: &Server<'_>, fields: &Fields<'_>) -> Result<(), Error> {
+    let request = |body: &Value| server.json(body);
+    if fields.are_used() {
+        let compose = |limit| attachment(fields, limit);
+        server
+            .send_text(ATTACHMENT_TEXT, compose, request, complaint)
+            .await
+    } else {
+        let compose = |limit| plain(fields.message, limit);
+        server.send_text(TEXT, compose, request, complaint).await
+    }
 }
 
-pub(crate) fn payload(text: &str) -> Value {
-    json!({ "text": text })
+/// Slack's Web API reports an error as `"ok": false` with status 200, and Rocket.Chat as `"success": false`. The body of a
+/// webhook's reply is the error code, or `ok`.
+fn complaint(reply: &Reply) -> Option<Complaint> {
+    let Reply { text, json, .. } = reply;
+    let has_error = match json {
+        Value::Object(_) => json["ok"] == false || json["success"] == false,
+        _ => !CONFIRMATIONS.contains(&text.trim_matches('"').to_lowercase().as_str()),
+    };
+    let name = json["error"].as_str().unwrap_or(text);
+    let outcome = match name {
+        "msg_too_long" | "msg_blocks_too_long" => Some(SendOutcome::TooLarge),
+        "invalid_attachments" | "invalid_payload" => Some(SendOutcome::Refused),
+        "ratelimited" | "rate_limited" => Some(SendOutcome::TryLater(None)),
+        _ => None,
+    };
+    let code = outcome.map(|_| name.into()).or_else(|| error_code(name));
+    // The body of an ordinary error page adds nothing to its status.
+    (has_error && (reply.status.is_success() || code.is_some()))
+        .then_some(Complaint { code, outcome })
+}
+
+fn plain(message: &Message, limit: Limit) -> Value {
+    let subject = limit
+        .of_title()
+        .cut(&Markup::Slack.escape(&message.subject()));
+    json!({ "text": message.text_within(limit, &format!("*{subject}*\n"), Markup::Slack) })
 }
 
 /// Returns a message with one attachment, as Alertmanager sends it.
-pub(crate) fn attachment(fields: &Fields<'_>) -> Value {
+fn attachment(fields: &Fields<'_>, limit: Limit) -> Value {
     let mut options: Options = fields.integration.options();
     for column in &mut options.fields {
         column.short.get_or_insert(options.short_fields);
@@ -80,9 +121,9 @@ pub(crate) fn attachment(fields: &Fields<'_>) -> Value {
     let marked = Some(fields.nested(options.mrkdwn_in)).filter(|list| !list.is_null());
 
     let mut attachment = without_empty(json!({
-        "title": ellipsis(fields.text(options.title, "slack.default.title"), TITLE_CHARACTERS_MAX),
+        "title": TITLE.cut(&fields.text(options.title, "slack.default.title")),
         "title_link": fields.text(options.title_link, "slack.default.titlelink"),
-        "pretext": fields.text(options.pretext, "slack.default.pretext"),
+        "pretext": fields.body(options.pretext, "slack.default.pretext", limit),
         "fields": fields.nested(options.fields),
         "actions": fields.nested(options.actions).as_array().map(|all| Vec::from_iter(all.iter().cloned().map(without_empty))),
         "image_url": fields.text(options.image_url, ""),
@@ -90,9 +131,11 @@ pub(crate) fn attachment(fields: &Fields<'_>) -> Value {
         "color": fields.text(options.color, "slack.default.color"),
         "mrkdwn_in": marked.unwrap_or(json!(["fallback", "pretext", "text"])),
     }));
-    attachment["text"] = fields.text(options.text, "slack.default.text").into();
-    attachment["fallback"] = fields
-        .text(options.fallback, "slack.default.fallback")
+    attachment["text"] = fields
+        .body(options.text, "slack.default.text", limit)
+        .into();
+    attachment["fallback"] = limit
+        .cut(&fields.text(options.fallback, "slack.default.fallback"))
         .into();
     attachment["callback_id"] = fields
         .text(options.callback_id, "slack.default.callbackid")

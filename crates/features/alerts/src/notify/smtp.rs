@@ -1,9 +1,9 @@
-//! Mail.
+//! Writes mail, and connects to its server.
 
 use crate::notify::PROBE_TIMEOUT;
 use crate::notify::fields::Fields;
-use crate::notify::message::truncate;
-use crate::notify::{Delivery, Error, Integration, ReceiverError};
+use crate::notify::limit::Limit;
+use crate::notify::{Error, Integration, ReceiverError};
 use lettre::message::header::{ContentType, HeaderName, HeaderValue};
 use lettre::message::{Mailbox, Mailboxes, MessageBuilder, MultiPart};
 use lettre::transport::smtp;
@@ -11,7 +11,7 @@ use lettre::transport::smtp::client::{
     self, Certificate, CertificateStore, Identity, Tls, TlsParameters,
 };
 use lettre::transport::smtp::extension::ClientId;
-use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
+use lettre::{AsyncSmtpTransport, Tokio1Executor};
 use peermon_alert::SendOutcome;
 use peermon_alert::template::Markup;
 use peermon_outbound::config::{TlsConfig, TlsVersion};
@@ -21,13 +21,10 @@ use tokio::net::TcpStream;
 use url::Url;
 
 /// Keeps a long node set within the line length that SMTP allows.
-const SUBJECT_BYTES_MAX: usize = 250;
+const SUBJECT: Limit = Limit::Bytes(250);
 
 /// The template that a site defines to change the body of all mail.
 const DEFAULT_HTML: &str = "email.default.html";
-
-/// Replies that concern the connection or the login, whichever the recipients are (RFC 4954).
-const SESSION_FAILURES: [u16; 7] = [421, 432, 454, 530, 534, 535, 538];
 
 peermon_outbound::section! {
     pub(crate) struct Options {
@@ -55,6 +52,14 @@ pub(crate) fn check(integration: &Integration) -> Result<(), ReceiverError> {
         .try_for_each(|text| parse_addresses(text).map(drop))
 }
 
+/// Returns whether an address is one of the recipients, or could come from a template for them.
+pub(crate) fn may_write_to(integration: &Integration, address: &str) -> bool {
+    integration.to.iter().any(|text| {
+        let mut listed = parse_addresses(text).into_iter().flatten();
+        text.contains("{{") || listed.any(|mailbox| mailbox.email.to_string() == address)
+    })
+}
+
 fn parse_addresses(text: &str) -> Result<Vec<Mailbox>, ReceiverError> {
     // A template that loops over alerts leaves a comma at the end.
     let list = text.trim_matches(|c: char| c == ',' || c.is_whitespace());
@@ -64,7 +69,7 @@ fn parse_addresses(text: &str) -> Result<Vec<Mailbox>, ReceiverError> {
         .ok_or_else(|| ReceiverError::Address(text.into()))
 }
 
-fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
+pub(super) fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
     let Fields {
         integration,
         message,
@@ -111,7 +116,7 @@ fn compose(fields: &Fields<'_>) -> Result<lettre::Message, Error> {
             Err(_) => return Err(Error::MailHeader(name.clone())),
         }
     }
-    builder = builder.subject(truncate(subject.trim(), SUBJECT_BYTES_MAX).replace('\n', " "));
+    builder = builder.subject(SUBJECT.cut(subject.trim()).replace('\n', " "));
 
     let html = match &options.html {
         Some(template) => fields.expand(template, Markup::Html),
@@ -155,7 +160,7 @@ pub(crate) fn secure(mut url: Url) -> Result<Url, ReceiverError> {
     Ok(url)
 }
 
-fn transport(
+pub(super) fn transport(
     server: &Url,
     integration: &Integration,
 ) -> Result<AsyncSmtpTransport<Tokio1Executor>, Error> {
@@ -186,50 +191,6 @@ pub(crate) async fn log_in(server: &Url, integration: &Integration) -> Result<()
     result.map(drop).map_err(|error| Error::MailSession {
         redacted: describe_failure(server, &error),
         may_have_arrived: false,
-    })
-}
-
-pub(crate) async fn send(server: &Url, fields: &Fields<'_>) -> Result<Delivery, Error> {
-    let mail = compose(fields)?;
-    let transport = transport(server, fields.integration)?;
-
-    // The library gives up at the first refused recipient, and does not say which it was. Halving
-    // the list finds it with few connections.
-    let sender = mail.envelope().from();
-    let recipients = mail.envelope().to();
-    let content = mail.formatted();
-    let mut refusals = Vec::new();
-    let mut pending = vec![recipients];
-    while let Some(group) = pending.pop() {
-        let envelope = lettre::address::Envelope::new(sender.cloned(), group.to_vec())?;
-        match (transport.send_raw(&envelope, &content).await, group) {
-            (Ok(_), _) => {}
-            (Err(error), _) if !may_concern_recipient(&error, group) => {
-                return Err(Error::MailSession {
-                    redacted: describe_failure(server, &error),
-                    may_have_arrived: error.status().is_none(),
-                });
-            }
-            (Err(error), [address]) => {
-                refusals.push(format!(
-                    "mail to {address} was refused: {}",
-                    describe_failure(server, &error)
-                ));
-            }
-            (Err(_), _) => {
-                let (first, second) = group.split_at(group.len() / 2);
-                pending.extend([second, first]);
-            }
-        }
-    }
-
-    if refusals.len() == recipients.len() {
-        // A filter that refuses the content looks the same.
-        return Err(Error::AllRefused(refusals));
-    }
-    Ok(Delivery {
-        refusals,
-        ..Delivery::default()
     })
 }
 
@@ -288,17 +249,9 @@ fn greeting_name(name: &str, hosts: &str) -> Option<String> {
     (!name.is_empty() && name.chars().all(is_allowed)).then_some(name)
 }
 
-fn may_concern_recipient(error: &smtp::Error, group: &[Address]) -> bool {
-    match error.status() {
-        Some(code) => !SESSION_FAILURES.contains(&code.into()),
-        // The library itself refuses an international address that the server does not support.
-        None => error.is_client() && group.iter().any(|to| !to.to_string().is_ascii()),
-    }
-}
-
 /// Describes a failure for viewers. The server's text is omitted if it could repeat a credential,
 /// or come from a service that only this node can reach.
-fn describe_failure(server: &Url, error: &smtp::Error) -> String {
+pub(super) fn describe_failure(server: &Url, error: &smtp::Error) -> String {
     let is_local = server.host_str().is_some_and(peermon_outbound::is_loopback);
     match error.status() {
         Some(code) if is_local || server.password().is_some() => {

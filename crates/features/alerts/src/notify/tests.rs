@@ -1,4 +1,10 @@
-//! Deliveries to scripted servers.
+//! Deliveries to scripted servers. The modules have servers that enforce the rules of each service.
+
+mod chat;
+mod mail;
+mod pagerduty;
+mod programs;
+mod service;
 
 use crate::notify::message::tests::message;
 use crate::notify::{Delivery, Error, Integration, ReceiverKind};
@@ -44,34 +50,6 @@ fn http_server(limit: usize, refusal: String) -> (SocketAddr, mpsc::Receiver<Str
     })
 }
 
-/// Starts a mail server that refuses recipients called `gone` or `full`.
-fn mail_server() -> (SocketAddr, mpsc::Receiver<String>) {
-    server(|mut stream, accepted| {
-        let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
-        let mut recipients = Vec::new();
-        stream.write_all(b"220 ready\r\n")?;
-        while let Some(line) = lines.next() {
-            let reply = match line.strip_prefix("RCPT TO:") {
-                Some(to) if to.starts_with("<gone") => "550 no such user\r\n",
-                Some(to) if to.starts_with("<full") => "452 mailbox full\r\n",
-                Some(to) => {
-                    recipients.push(to.to_string());
-                    "250 OK\r\n"
-                }
-                None if line == "DATA" => {
-                    stream.write_all(b"354 continue\r\n")?;
-                    lines.find(|line| line == ".");
-                    accepted.send(recipients.concat()).ok();
-                    "250 OK\r\n"
-                }
-                None => "250 OK\r\n",
-            };
-            stream.write_all(reply.as_bytes())?;
-        }
-        Ok(())
-    })
-}
-
 fn integration(kind: ReceiverKind, target: String) -> Integration {
     Integration {
         kind,
@@ -86,12 +64,6 @@ fn integration(kind: ReceiverKind, target: String) -> Integration {
 async fn post(kind: ReceiverKind, server: SocketAddr, text: &str) -> Result<Delivery, Error> {
     let integration = integration(kind, format!("http://{server}/topic"));
     integration.send(&message("n1", text)).await
-}
-
-async fn mail(server: SocketAddr, names: &[&str]) -> Result<Delivery, Error> {
-    let mut integration = integration(ReceiverKind::Smtp, format!("smtp://{server}"));
-    integration.to = names.iter().map(|name| format!("{name}@x.test")).collect();
-    integration.send(&message("n1", "")).await
 }
 
 #[tokio::test]
@@ -109,29 +81,6 @@ async fn alerts_arrive_although_their_template_fails() -> Result<(), Error> {
         body.contains("the queue is long") && body.contains("a template failed"),
         "{body}"
     );
-    Ok(())
-}
-
-#[tokio::test]
-async fn refused_addresses_are_reported_and_block_no_others() -> Result<(), Error> {
-    let (server, accepted) = mail_server();
-    let delivery = mail(server, &["ann", "gone", "bob", "eve", "full"]).await?;
-    let recipients: String = accepted.try_iter().collect();
-    assert_eq!(recipients, "<ann@x.test><bob@x.test><eve@x.test>");
-    let [gone, full] = &delivery.refusals[..] else {
-        panic!("{delivery:?}");
-    };
-    assert!(
-        gone.contains("gone@x.test") && gone.contains("550"),
-        "{gone}"
-    );
-    assert!(
-        full.contains("full@x.test") && full.contains("452"),
-        "{full}"
-    );
-
-    let error = mail(server, &["gone", "full"]).await;
-    error.expect_err("nobody got the mail");
     Ok(())
 }
 

@@ -80,15 +80,20 @@ pub(crate) fn alert_fields(alert: &AlertData) -> Value {
     })
 }
 
+/// An imported receiver gets the alerts that Alertmanager would choose. Any other gets the news.
 fn first_alerts(message: &Message, alerts_max: usize) -> Vec<&NotifiedAlert> {
     let mut listed = message.listed();
-    if alerts_max > 0 {
+    if (1..listed.len()).contains(&alerts_max) {
+        if message.routed_as.is_none() {
+            listed = message.notified().collect();
+        }
         listed.truncate(alerts_max);
     }
     listed
 }
 
-fn data_of(message: &Message, listed: &[&NotifiedAlert]) -> Data {
+/// Returns what templates read about the `listed` alerts, but for peermon's own text.
+pub(crate) fn data_of(message: &Message, listed: &[&NotifiedAlert]) -> Data {
     let notification = &message.notification;
     let alerts = Vec::from_iter(listed.iter().map(|notified| alert_data(message, notified)));
     let mut data = Data {

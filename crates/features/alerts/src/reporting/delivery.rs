@@ -2,20 +2,32 @@
 
 use crate::api::{AlertReceiver, ReceiverKind};
 use crate::configuration::{config, settings};
-use crate::notify::{Delivery, Error, Integration, Message, command};
+use crate::notify::{DeferredMail, Delivery, Error, Integration, MailRefusal, Message, command};
 use crate::reporting::{events, links};
 use peermon_alert::template::Templates;
 use peermon_alert::{AlertAction, Notification, NotifiedAlert, SEND_TIMEOUT, SendOutcome};
 use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_model::Labels;
 use peermon_runtime::{Context, now};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// Makes one attempt to deliver a notification.
-pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<Delivery, Error> {
+/// How long the incident of a trial stays open, so that PagerDuty has begun to notify somebody.
+const TRIAL_INCIDENT: Duration = Duration::from_secs(5);
+
+/// Makes one attempt to deliver a notification. See [`Message::waiting_addresses`].
+pub(crate) async fn send(
+    cx: &Context,
+    notification: &Notification,
+    waiting_addresses: BTreeSet<String>,
+) -> Result<Delivery, Error> {
     let name = notification.receiver.clone();
     let receiver = settings::usable_receiver(cx, &name)?;
-    let message = message(cx, notification.clone(), Some(&receiver));
+    let message = Message {
+        waiting_addresses,
+        ..message(cx, notification.clone(), Some(&receiver))
+    };
 
     let result = in_time(attempt(cx, receiver, &message)).await;
     tracing::debug!(
@@ -38,6 +50,19 @@ pub(crate) async fn send(cx: &Context, notification: &Notification) -> Result<De
         cx.count("alerts.dropped.recipients", refusals.len() as u64);
     }
     result
+}
+
+/// Makes another attempt to deliver a mail to one of a receiver's addresses.
+pub(crate) async fn send_deferred(
+    cx: &Context,
+    name: &str,
+    mail: &DeferredMail,
+) -> Result<(), MailRefusal> {
+    let receiver = settings::usable_receiver(cx, name).map_err(Error::from)?;
+    in_time(integration(cx, &receiver))
+        .await?
+        .resend(mail)
+        .await
 }
 
 /// Finds out whether a receiver can be reached. If its address is unusable, an attempt will say why.
@@ -68,27 +93,77 @@ async fn in_time<T>(attempt: impl Future<Output = Result<T, Error>>) -> Result<T
 
 /// Describes what went wrong, even if some of the recipients got the message.
 pub(crate) fn problem(result: &Result<Delivery, Error>) -> Option<String> {
-    match result {
-        Ok(delivery) if delivery.refusals.is_empty() => delivery.template_error.clone(),
-        Ok(Delivery { refusals, .. }) => Some(format!(
+    let delivery = match result {
+        Ok(delivery) => delivery,
+        Err(error) => return Some(error.to_string()),
+    };
+    let deferrals = delivery.deferred.iter().map(|mail| &mail.problem);
+    let refusals = Vec::from_iter(
+        delivery
+            .refusals
+            .iter()
+            .chain(deferrals)
+            .map(String::as_str),
+    );
+    match refusals.is_empty() {
+        true => delivery.template_error.clone(),
+        false => Some(format!(
             "{}; the other addresses got the message",
             refusals.join("; ")
         )),
-        Err(error) => Some(error.to_string()),
     }
 }
 
 /// Sends a trial message, or a heartbeat.
 pub(crate) async fn send_trial(cx: &Context, receiver: &str) -> Result<Delivery, Error> {
+    let kind = settings::usable_receiver(cx, receiver)?.kind;
+    let trial = trial(cx, receiver, kind);
+    if kind != ReceiverKind::Pagerduty {
+        return send(cx, &trial, BTreeSet::new()).await;
+    }
+
+    // The incident must be resolved even if the caller stops waiting.
+    let (sender, result) = tokio::sync::oneshot::channel();
+    let task_cx = cx.clone();
+    cx.spawn(async move {
+        sender
+            .send(Box::pin(open_and_resolve(&task_cx, trial)).await)
+            .ok();
+    });
+    result.await.unwrap_or(Err(Error::Timeout))
+}
+
+async fn open_and_resolve(cx: &Context, mut trial: Notification) -> Result<Delivery, Error> {
+    let opened = send(cx, &trial, BTreeSet::new()).await;
+    match &opened {
+        Ok(_) => tokio::time::sleep(TRIAL_INCIDENT).await,
+        Err(error) if error.outcome() == SendOutcome::Unconfirmed => {}
+        Err(_) => return opened,
+    }
+
+    for notified in &mut trial.alerts {
+        Arc::make_mut(&mut notified.alert).state = AlertState::Resolved;
+        notified.end = Some(now());
+        notified.sequence += 1;
+    }
+    let resolved = send(cx, &trial, BTreeSet::new()).await;
+    opened.and(resolved)
+}
+
+fn trial(cx: &Context, receiver: &str, kind: ReceiverKind) -> Notification {
     let name = "peermon-test";
     let node = cx.host.name();
-    let labels = [("alertname", name), ("node", &node), ("severity", "info")];
+    let id = format!("{:016x}", now().0);
+    let mut labels = vec![("alertname", name), ("node", &node), ("severity", "info")];
+    // An Alertmanager would take the same labels for the previous trial, and notify nobody.
+    labels.extend((kind == ReceiverKind::Alertmanager).then_some(("trial", id.as_str())));
     let alert = Alert {
-        id: format!("{:016x}", now().0),
-        name: name.into(),
         labels: labels
-            .map(|(name, value)| (name.to_string(), value.to_string()))
-            .into(),
+            .into_iter()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect(),
+        id,
+        name: name.into(),
         node,
         state: AlertState::Firing,
         severity: AlertSeverity::Info,
@@ -96,7 +171,14 @@ pub(crate) async fn send_trial(cx: &Context, receiver: &str) -> Result<Delivery,
         message: format!("This is a test of the receiver {receiver}. Nothing is wrong."),
         ..Alert::default()
     };
-    send(cx, &single(receiver, Arc::new(alert), 1)).await
+    // Services identify an incident by its group.
+    Notification {
+        group_key: format!(
+            "{{}}:{{alertname={name:?}, node={:?}, trial={:?}}}",
+            alert.node, alert.id
+        ),
+        ..single(receiver, Arc::new(alert), 1)
+    }
 }
 
 /// Runs an action's command, and records the result in history.
@@ -178,6 +260,9 @@ fn message(cx: &Context, notification: Notification, receiver: Option<&AlertRece
     Message {
         notification,
         routed_as: receiver.and_then(|receiver| receiver.routing.routed_as.clone()),
+        sends_resolved: receiver.is_none_or(|receiver| receiver.routing.send_resolved),
+        waiting_addresses: BTreeSet::new(),
+        is_abridged: false,
         // A field that includes a missing template then reports it.
         templates: templates.unwrap_or_else(|_| Templates::new([].into())),
         sender: cx.host.name(),

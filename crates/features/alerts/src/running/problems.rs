@@ -23,6 +23,8 @@ const RULES_MAX: usize = 20;
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     receivers: BTreeMap<String, ReceiverFaults>,
+    /// For each receiver that has deferred mail, why it waits.
+    deferred: BTreeMap<String, String>,
     /// The components for which problems are set.
     reported: BTreeSet<String>,
 }
@@ -68,6 +70,10 @@ impl Faults {
         faults.is_trial = true;
         faults.is_heartbeat_failing =
             result.is_err() && (is_heartbeat || faults.is_heartbeat_failing);
+    }
+
+    pub(crate) fn handle_deferred(&mut self, deferred: BTreeMap<String, String>) {
+        self.deferred = deferred;
     }
 
     pub(crate) fn handle_note(&mut self, note: &Note) {
@@ -116,6 +122,11 @@ impl Faults {
                 .entry(format!("{RECEIVER_PROBLEM}{name}"))
                 .or_default()
                 .extend(texts);
+        }
+
+        for (name, text) in &self.deferred {
+            let component = format!("{RECEIVER_PROBLEM}{name}");
+            problems.entry(component).or_default().push(text.clone());
         }
 
         problems.retain(|_, texts| !texts.is_empty());

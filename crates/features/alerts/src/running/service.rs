@@ -7,6 +7,7 @@ use crate::evaluation::recording::Recorder;
 use crate::reporting::actions::Actions;
 use crate::reporting::events::Fate;
 use crate::reporting::{delivery, events};
+use crate::running::deferred_mail::{self, MailQueue};
 use crate::running::problems::Faults;
 use crate::running::store;
 use parking_lot::{Mutex, MutexGuard};
@@ -44,12 +45,14 @@ pub(crate) struct Service {
     actions: Actions,
     reads: Arc<Reads>,
     pub(crate) recorder: Mutex<Recorder>,
-    pub(crate) faults: Mutex<Faults>,
+    pub(crate) faults: Arc<Mutex<Faults>>,
+    pub(crate) deferred_mail: Arc<MailQueue>,
 }
 
 impl Service {
     /// Loads the saved state at once, because peers must never see an empty log instead.
     pub(crate) fn new(cx: &Context) -> Arc<Service> {
+        let faults = Arc::default();
         let service = Arc::new(Service {
             cx: cx.clone(),
             alerter: Mutex::new(restore(cx)),
@@ -60,7 +63,8 @@ impl Service {
             actions: Actions::new(),
             reads: Reads::new(),
             recorder: Mutex::default(),
-            faults: Mutex::default(),
+            deferred_mail: Arc::new(MailQueue::load(cx, Arc::clone(&faults))),
+            faults,
         });
         cx.on_shutdown(Arc::clone(&service).save_finally());
         service
@@ -168,10 +172,14 @@ impl Service {
             return events::record_attempt(&self.cx, &notification, Fate::Recorded);
         }
 
-        let delivery = delivery::send(&self.cx, &notification);
-        let result = panic::catch_async(Box::pin(delivery))
+        let waiting = self.deferred_mail.addresses(&notification.receiver);
+        let delivery = delivery::send(&self.cx, &notification, waiting);
+        let mut result = panic::catch_async(Box::pin(delivery))
             .await
             .unwrap_or_else(|error| Err(crate::notify::Error::Panicked(error)));
+        if let Ok(delivery) = &mut result {
+            deferred_mail::keep(&self.deferred_mail, &notification.receiver, delivery).await;
+        }
         let outcome = result
             .as_ref()
             .map_or_else(crate::notify::Error::outcome, |_| SendOutcome::Accepted);
