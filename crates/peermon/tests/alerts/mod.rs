@@ -11,6 +11,7 @@ mod prometheus;
 mod receivers;
 mod routing;
 mod rules;
+mod services;
 mod templates;
 mod under_attack;
 mod web;

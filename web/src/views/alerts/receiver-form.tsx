@@ -57,7 +57,8 @@ export function ReceiverForm(props: {
       home: old && hostOf(old.target) === hostOf(field("target")) ? old.home : undefined,
       link: field("link") || null,
       routing: {
-        ...old?.routing,
+        // A group is one incident in PagerDuty, so each alert gets its own.
+        ...(old ? old.routing : kind === "pagerduty" && { group_by: ["..."] }),
         severity,
         match: [field("match")],
         // The default interval depends on the kind.

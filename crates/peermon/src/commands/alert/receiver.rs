@@ -3,6 +3,7 @@ use super::shared::{parse_matchers, print_change, text_cell};
 use crate::Failure;
 use crate::cli::parse_pair;
 use crate::output::{Cell, Column, Output, Table};
+use peermon_alert::routing::ALL_LABELS;
 use peermon_alerts::api::{
     AlertEffect, AlertReceiver, AlertReceiverView, AlertSettingKind, ApplyAlerts,
     CheckAlertReceivers, CheckOutcome, ListAlertReceivers, ReceiverKind, Routing, Seconds,
@@ -133,7 +134,8 @@ struct AddArgs {
     /// Send only what matches, such as team=storage, 'team!=ops' or 'job=~node.*' (repeatable)
     #[arg(long = "match", value_name = "MATCHER", help_heading = "Routing")]
     matchers: Vec<String>,
-    /// Alerts with the same values of these labels share a message [default: alertname]
+    /// Alerts with the same values of these labels share a message [default: alertname; for --pagerduty,
+    /// "...", which stands for all labels]
     #[arg(
         long,
         value_name = "LABELS",
@@ -208,13 +210,20 @@ fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Resul
         .expect("clap requires one kind");
 
     let defaults = Routing::default();
+    let group_by = match args.group_by {
+        Some(labels) => labels,
+        None if kind == ReceiverKind::Pagerduty && args.routed_as.is_none() => {
+            incident_grouping(&args.name, client, output)?
+        }
+        None => defaults.group_by,
+    };
     let routing = Routing {
         severity: args.severity,
         matchers: parse_matchers(&args.matchers, output)?,
         routed_as: args.routed_as,
         send_resolved: !args.no_resolved,
         group_interval: args.group_interval,
-        group_by: args.group_by.unwrap_or(defaults.group_by),
+        group_by,
         group_wait: args.group_wait.unwrap_or(defaults.group_wait),
         repeat: args.repeat.unwrap_or(defaults.repeat),
     };
@@ -261,6 +270,30 @@ fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Resul
         &format!("Saved receiver {name}. To try it: peermon alert receiver test {name}"),
         output,
     )
+}
+
+/// Returns the default grouping for PagerDuty, where a group is an incident: one for each alert. An existing receiver
+/// keeps its own, because its open incidents could not be resolved with another.
+fn incident_grouping(
+    name: &str,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<Vec<String>, Failure> {
+    let each_alert = vec![ALL_LABELS.to_string()];
+    let views = client.call(&ListAlertReceivers {})?;
+    let existing = views.into_iter().find(|view| view.name == name);
+    match existing.map(|view| (view.receiver.kind, view.receiver.routing)) {
+        Some((ReceiverKind::Pagerduty, routing))
+            if routing.routed_as.is_none() && routing.group_by != each_alert =>
+        {
+            output.hint(&format!(
+                "{name} keeps its grouping, which identifies its open incidents; for one incident for each \
+                 alert, add --group-by ... while none is open"
+            ))?;
+            Ok(routing.group_by)
+        }
+        _ => Ok(each_alert),
+    }
 }
 
 /// Says which alerts a receiver gets.
