@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use peermon_api::diagnostics::{Diagnostics, GetClusterDiagnostics, GetNodeDiagnostics};
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::statement::TOKEN_PREFIX;
-use peermon_api::{Call, Caller, Dispatch, Error, Method, Route, codec};
+use peermon_api::{Call, Caller, Dispatch, Error, ListAlerts, Method, Route, codec};
 use peermon_model::{NodeId, Snapshot};
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,14 @@ const CLUSTER_PARTS: [(&str, &str); 9] = [
     ("silences", "alerts/silences"),
     ("sources", "sources"),
     ("zones", "zones"),
+];
+/// The fields of those parts with a text that another node may have written, such as a command's error output. Only that
+/// node knows its secrets, so such a text is only in its own part.
+const FOREIGN_TEXTS: [(&str, &[&str]); 4] = [
+    ("alerts", &["message", "advice", "annotations"]),
+    ("receivers", &["error", "problem"]),
+    ("rules", &["error"]),
+    ("sources", &["error", "problems"]),
 ];
 /// The settings that every viewer can read. Of any other, only an outline is included.
 const PUBLIC_SETTINGS: [&str; 7] = [
@@ -77,6 +85,11 @@ async fn cluster(
     queries.push(Query::events("member.", None)?);
     let mut diagnostics = run_queries(&cx, queries).await;
 
+    for (name, fields) in FOREIGN_TEXTS {
+        if let Some(part) = diagnostics.parts.get_mut(name) {
+            hide_fields(part, fields);
+        }
+    }
     let (redactor, _, settings) = read_configuration(&cx, &shared).await?;
     diagnostics.parts.insert("settings".into(), settings);
     Ok(redact(diagnostics, &redactor))
@@ -100,6 +113,10 @@ async fn collect(
     let queries = vec![
         Query::new("status", "status"),
         Query::new("health", "health"),
+        Query {
+            parameters: codec::encode_request(&ListAlerts { local: true })?,
+            ..Query::new("alerts", ListAlerts::ROUTE.path)
+        },
         Query::events("", Some(cx.host.name()))?,
     ];
     let mut diagnostics = run_queries(&cx, queries).await;
@@ -228,6 +245,22 @@ fn describe_table(table: &Snapshot) -> String {
         )
     });
     lines.collect()
+}
+
+/// Hides the fields with one of `names`, at any depth, unless they are null.
+fn hide_fields(value: &mut Value, names: &[&str]) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| hide_fields(item, names)),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                if names.contains(&name.as_str()) && !field.is_null() {
+                    *field = HIDDEN.into();
+                }
+                hide_fields(field, names);
+            }
+        }
+        _ => {}
+    }
 }
 
 fn redact(mut diagnostics: Diagnostics, redactor: &Redactor) -> Diagnostics {

@@ -74,6 +74,8 @@ fn bundle_has_no_secrets_and_names_the_nodes_that_did_not_answer() -> Result<()>
         contains(&lab.daemons[1].log(), "PLANTED-export")
     })?;
 
+    lab.expect(0, "alert list --json", "PLANTED-export")?;
+
     let summary = lab.shell(0, "status --bundle b.tar.gz --nodes all --json")?;
     let summary: serde_json::Value = serde_json::from_str(&summary)?;
     ensure!(
@@ -98,6 +100,7 @@ fn bundle_has_no_secrets_and_names_the_nodes_that_did_not_answer() -> Result<()>
         ("cluster/nodes.json", "\"stopped\""),
         ("cluster/rules.json", "app.x > 0"),
         ("cluster/settings.json", "http://127.0.0.1:9/..."),
+        ("nodes/n1/alerts.json", "export.cmd"),
         ("nodes/n1/config.txt", "postgres://127.0.0.1:9/..."),
         ("nodes/n1/events.json", "(hidden)"),
         ("nodes/n1/log.txt", "export.cmd"),
