@@ -18,6 +18,7 @@ use crate::replication::sync::{Links, Own, PAGE_BYTES};
 use crate::routing::{Router, receiver_of};
 use crate::sending::leases::{Leases, SavedLease};
 use crate::sending::notifier::{Notifier, ReceiverStatus, Shared};
+use crate::sending::sweep::Extent;
 use crate::settings::inhibitions::Inhibitions;
 use crate::settings::policy::Policy;
 use crate::view::View;
@@ -59,6 +60,7 @@ pub struct Delivery {
     leases: Leases,
     /// The notifier of each destination, by name. The log and the roles call a destination a "receiver".
     notifiers: BTreeMap<String, Notifier>,
+    /// [`Instant::ZERO`] asks for a round at once, which plans all alerts again.
     next_round: Instant,
     /// When old records were last removed, and the log's serial number then.
     expired: (Instant, u64),
@@ -299,12 +301,16 @@ impl Delivery {
         outputs: &mut Vec<Output>,
     ) {
         let now = view.now();
-        let is_round = now >= self.next_round;
-        if is_round {
+        let extent = match self.next_round {
+            Instant::ZERO => Extent::All,
+            time if now >= time => Extent::Round,
+            _ => Extent::None,
+        };
+        if extent != Extent::None {
             self.next_round = now + ROUND;
             self.review(view, rules, outputs);
         }
-        self.send(view, is_ready, is_round, outputs);
+        self.send(view, is_ready, extent, outputs);
     }
 
     /// Continues to send after a reply from a peer or a receiver. Unlike [`Delivery::step`], this looks only at the alerts
@@ -314,22 +320,30 @@ impl Delivery {
         let is_current = view.now() < self.next_round + 2 * ROUND;
         // New settings and a reunion ask for a round at once, because they can change every plan.
         if is_current && self.next_round != Instant::ZERO {
-            self.send(view, is_ready, false, outputs);
+            self.send(view, is_ready, Extent::None, outputs);
         }
     }
 
-    fn send(&mut self, view: &View<'_>, is_ready: bool, is_round: bool, outputs: &mut Vec<Output>) {
+    fn send(
+        &mut self,
+        view: &View<'_>,
+        is_ready: bool,
+        mut extent: Extent,
+        outputs: &mut Vec<Output>,
+    ) {
         self.leases.expire(view, &mut self.log);
 
         let mut changed = self.log.take_changed();
-        let mut plans_all = is_round;
+        let is_round = extent != Extent::None;
         let may_inhibit = |alert: &String| {
             let mut episodes = self.log.episodes_of(alert);
             episodes.any(|item| view.may_inhibit(&item.value))
         };
         if is_round || changed.iter().any(may_inhibit) {
             let inhibitions = view.inhibitions(&self.log);
-            plans_all |= inhibitions != self.inhibitions;
+            if inhibitions != self.inhibitions {
+                extent = Extent::All;
+            }
             self.inhibitions = inhibitions;
         }
         let mut shared = Shared {
@@ -343,7 +357,7 @@ impl Delivery {
         };
         for (name, notifier) in &mut self.notifiers {
             let position = self.roles.position(name).filter(|_| is_ready);
-            notifier.plan(view, position, &changed, plans_all, &mut shared);
+            notifier.plan(view, position, &changed, extent, &mut shared);
             let senders = if position.is_some() {
                 self.roles.acting_senders(name)
             } else {

@@ -229,8 +229,16 @@ impl Log {
     }
 
     /// Returns the alerts that have episodes.
-    pub(crate) fn alerts(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn alerts(&self) -> impl ExactSizeIterator<Item = &String> {
         self.by_alert.keys()
+    }
+
+    /// Like [`Log::alerts`], for a range of IDs.
+    pub(crate) fn alerts_in(
+        &self,
+        ids: (Bound<String>, Bound<String>),
+    ) -> impl Iterator<Item = &String> {
+        self.by_alert.range(ids).map(|(alert, _)| alert)
     }
 
     pub(crate) fn is_finished(&self, id: &EpisodeId) -> bool {

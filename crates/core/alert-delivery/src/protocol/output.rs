@@ -158,6 +158,8 @@ pub struct NotifiedAlert {
     pub alert: Arc<Alert>,
     /// The end, if the alert is resolved.
     pub end: Option<Timestamp>,
+    /// Whether the episode has ended before the receiver heard of it.
+    pub was_missed: bool,
     /// The position of this update among all that the receiver has been sent about the alert, counting from 1.
     pub sequence: u32,
 }

@@ -222,6 +222,7 @@ fn notified(notice: &Notice, is_shortened: bool, sequence: u32) -> NotifiedAlert
                 |time: &peermon_model::Timestamp| (episode.alert.since..end.time).contains(time);
             end.stated.filter(is_possible).unwrap_or(end.time)
         }),
+        was_missed: !notice.is_firing() && !notice.is_announced,
         sequence,
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! | Module | Decides |
 //! | --- | --- |
-//! | `plan`, `notice` | What a receiver is owed about one alert |
+//! | `plan`, `notice`, `sweep` | What a receiver is owed about one alert |
 //! | `groups`, `outbox`, `queue`, `pace` | When that is sent, and with which other alerts |
 //! | `search` | How a message that keeps failing is divided |
 //! | `compose` | What the message says |
@@ -20,3 +20,4 @@ mod pace;
 mod plan;
 mod queue;
 mod search;
+pub(crate) mod sweep;

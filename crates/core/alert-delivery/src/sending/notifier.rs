@@ -10,6 +10,7 @@ use super::notice::Notice;
 use super::outbox::{BLOCKED_MAX, Batch, Due, Openings, Outbox};
 use super::pace::{Pace, PathCheck};
 use super::plan::{Plan, Planner};
+use super::sweep::{Extent, Sweep};
 use crate::attempt::{AttemptId, SendOutcome};
 use crate::episodes::review::Reviews;
 use crate::log::episode::Kind;
@@ -24,6 +25,7 @@ use crate::view::View;
 use peermon_model::{Instant, NodeId};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,11 +39,13 @@ const CLAIM_VALIDITY: Duration = Duration::from_secs(7);
 #[derive(Debug)]
 pub(crate) struct Notifier {
     receiver: String,
-    is_sender: bool,
+    /// This node's rank among the senders, if it is one.
+    position: Option<usize>,
+    sweep: Sweep,
     outbox: Outbox,
     /// The IDs of the alerts that were muted, and for which no message has become due since.
     muted: BTreeSet<String>,
-    /// The groups as of the last round, with the changes since.
+    /// The groups as of the start of the last sweep, with the changes since.
     groups: OnceCell<Groups>,
     attempts: BTreeMap<AttemptId, Attempt>,
     pace: Pace,
@@ -99,7 +103,8 @@ impl Notifier {
     pub(crate) fn new(receiver: &str) -> Notifier {
         Notifier {
             receiver: receiver.into(),
-            is_sender: false,
+            position: None,
+            sweep: Sweep::default(),
             outbox: Outbox::default(),
             muted: BTreeSet::new(),
             groups: OnceCell::new(),
@@ -157,26 +162,29 @@ impl Notifier {
             .for_each(|attempt| leases.end(attempt));
     }
 
-    /// Updates the outbox from the log, for the `changed` alerts or, if `is_round`, for all alerts. `position` is this
+    /// Updates the outbox from the log, for the `changed` alerts and those of `extent`. `position` is this
     /// node's rank among the senders, or `None` if it is not a sender.
     pub(crate) fn plan(
         &mut self,
         view: &View<'_>,
         position: Option<usize>,
         changed: &BTreeSet<String>,
-        is_round: bool,
+        extent: Extent,
         shared: &mut Shared<'_>,
     ) {
-        let was_sender = std::mem::replace(&mut self.is_sender, position.is_some());
-        if is_round || !self.is_sender {
+        let was_sender = std::mem::replace(&mut self.position, position).is_some();
+        if position.is_none() {
             self.groups.take();
-        }
-        if !self.is_sender {
             self.outbox = Outbox::default();
             self.muted.clear();
             return self.pace.handle_idle();
         }
 
+        let extent = if was_sender { extent } else { Extent::All };
+        let ids = self.sweep.advance(extent, shared.log);
+        if matches!(ids, Some((Bound::Unbounded, _))) {
+            self.groups.take();
+        }
         if let Some(groups) = self.groups.get_mut() {
             let destination = &view.router.destinations()[&self.receiver];
             for alert in changed {
@@ -185,10 +193,10 @@ impl Notifier {
             }
         }
         let mut alerts: BTreeSet<&String> = changed.iter().collect();
-        if is_round || !was_sender {
-            alerts.extend(shared.log.alerts());
-            alerts.extend(self.outbox.iter().map(|(alert, _)| alert));
-            alerts.extend(&self.muted);
+        if let Some(ids) = ids {
+            alerts.extend(shared.log.alerts_in(ids.clone()));
+            alerts.extend(self.outbox.alerts_in(ids.clone()));
+            alerts.extend(self.muted.range(ids));
         }
         if !was_sender {
             alerts.extend(shared.log.announced(&self.receiver));
@@ -265,7 +273,16 @@ impl Notifier {
             .attempts
             .iter()
             .filter(|(_, attempt)| is_answered(attempt));
-        for id in Vec::from_iter(answered.map(|(id, _)| *id)) {
+        let answered = Vec::from_iter(answered);
+        let alerts = answered
+            .iter()
+            .flat_map(|(_, attempt)| &attempt.batch.alerts);
+        let alerts = BTreeSet::from_iter(alerts.map(|(alert, _)| alert.clone()));
+        let answered = Vec::from_iter(answered.into_iter().map(|(id, _)| *id));
+        if !alerts.is_empty() {
+            self.plan(view, self.position, &alerts, Extent::None, shared);
+        }
+        for id in answered {
             self.send(view, id, shared);
         }
     }
@@ -521,7 +538,7 @@ impl Notifier {
         let Some((message, notification)) = composed else {
             return self.finish_without_message(view, id, shared);
         };
-        debug_assert!(self.is_sender, "only a sender sends");
+        debug_assert!(self.position.is_some(), "only a sender sends");
         attempt.waiting = None;
         attempt.message = message;
         for (alert, notices) in &attempt.batch.alerts {

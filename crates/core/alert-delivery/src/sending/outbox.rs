@@ -14,6 +14,7 @@ use super::notice::Notice;
 use super::plan::Planner;
 use super::queue::{Place, Queue};
 use super::search::{Next, Search};
+use super::sweep::Ids;
 use crate::attempt::SendOutcome;
 use peermon_alert_rules::support::fairness::{Claim, interleave};
 use peermon_alert_rules::support::size::alert_size;
@@ -110,6 +111,10 @@ impl Outbox {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&String, &Due)> {
         self.due.iter()
+    }
+
+    pub(crate) fn alerts_in(&self, ids: Ids) -> impl Iterator<Item = &String> {
+        self.due.range(ids).map(|(alert, _)| alert)
     }
 
     /// Makes `notices` the next message about `alert` and computes when it is due, or removes the message if `notices`

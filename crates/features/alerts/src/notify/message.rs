@@ -341,6 +341,7 @@ pub(crate) mod tests {
                 alerts: vec![NotifiedAlert {
                     alert: Arc::new(alert),
                     end: None,
+                    was_missed: false,
                     sequence: 1,
                 }],
                 ..Notification::default()

@@ -11,7 +11,7 @@ use crate::notify::post::Server;
 use crate::notify::reply::{Complaint, FindComplaint, Reply};
 use crate::notify::{Error, Integration, ReceiverError};
 use peermon_alert::template::{Markup, Reason};
-use peermon_alert::{NotifiedAlert, SEND_TIMEOUT, SendOutcome};
+use peermon_alert::{SEND_TIMEOUT, SendOutcome};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -110,7 +110,7 @@ pub(crate) async fn send(server: &Server<'_>, fields: &Fields<'_>) -> Result<(),
         server.send(server.json(&event), Some(complaint))
     };
 
-    let has_missed = message.notification.alerts.iter().any(was_missed);
+    let has_missed = message.notification.alerts.iter().any(|one| one.was_missed);
     let joins_others =
         message.notification.reason == Reason::Added || (has_missed && message.left_out(1) > 0);
     if joins_others && message.routed_as.is_none() && message.sends_resolved {
@@ -125,18 +125,6 @@ pub(crate) async fn send(server: &Server<'_>, fields: &Fields<'_>) -> Result<(),
         send("resolve").await?;
     }
     Ok(())
-}
-
-/// Returns whether an episode has ended before the receiver heard of it. The end of one that was announced is never the
-/// first message about its alert, and comes without the value and the advice.
-fn was_missed(
-    NotifiedAlert {
-        alert,
-        end,
-        sequence,
-    }: &NotifiedAlert,
-) -> bool {
-    end.is_some() && (*sequence == 1 || alert.value.is_some() || !alert.advice.is_empty())
 }
 
 fn complaint(reply: &Reply) -> Option<Complaint> {

@@ -245,6 +245,7 @@ fn single(receiver: &str, alert: Arc<Alert>, sequence: u32) -> Notification {
         alerts: vec![NotifiedAlert {
             alert,
             end: None,
+            was_missed: false,
             sequence,
         }],
         ..Notification::default()

@@ -145,7 +145,7 @@ async fn imported_receiver_has_one_incident_for_a_group() -> Result<(), Error> {
 async fn failure_that_ended_before_it_was_sent_pages() -> Result<(), Error> {
     let service = PagerDuty::start(&json!({}));
     let missed = NotifiedAlert {
-        sequence: 1,
+        was_missed: true,
         ..resolved("printer")
     };
     let pages = service

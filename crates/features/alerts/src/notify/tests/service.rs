@@ -145,6 +145,7 @@ pub(super) fn firing(target: &str) -> NotifiedAlert {
     NotifiedAlert {
         alert: Arc::new(alert),
         end: None,
+        was_missed: false,
         sequence: 1,
     }
 }
