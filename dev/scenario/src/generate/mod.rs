@@ -338,7 +338,7 @@ mod tests {
     fn scenarios_are_valid_files_and_have_every_kind_of_fault() {
         for length in [Length::Full, Length::Short] {
             let mut kinds = BTreeSet::new();
-            for seed in 1..=100 {
+            for seed in 1..=200 {
                 let scenario = Scenario::generate(seed, length);
                 assert_eq!(Scenario::parse(&scenario.to_toml()).unwrap(), scenario);
                 kinds.extend(scenario.faults.iter().map(|fault| fault.kind.name()));
