@@ -221,6 +221,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn frozen_file_is_read_whole() -> serde_json::Result<()> {
+        let text = include_str!("../../../../peermon/tests/frozen/deferred-mail-1.1.json");
+        let waiting: Vec<Waiting> = serde_json::from_str(text)?;
+        assert_eq!(waiting[0].mail.to, "late@example.org");
+        assert_eq!(
+            serde_json::to_value(&waiting)?,
+            serde_json::from_str::<serde_json::Value>(text)?
+        );
+        Ok(())
+    }
+
+    #[test]
     fn full_queue_gives_up_its_oldest_mail_but_never_the_newest() {
         let half = BYTES_MAX / 2;
         for (sizes, given_up) in [
