@@ -22,6 +22,7 @@ use crate::replication::sync::Links;
 use crate::routing::receiver_of;
 use crate::settings::inhibitions::Inhibitions;
 use crate::view::View;
+use peermon_api::Alert;
 use peermon_model::{Instant, NodeId};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +75,7 @@ pub struct ReceiverStatus {
     pub overdue: Duration,
     /// Whether this node's last attempt failed, and a message is still due.
     pub is_failing: bool,
-    /// The `message` of each alert that the receiver refuses even when the alert is sent alone.
+    /// A description of each alert that the receiver refuses even when the alert is sent alone.
     pub refused: Vec<String>,
 }
 
@@ -130,7 +131,7 @@ impl Notifier {
                 .unwrap_or_default(),
             is_failing: self.pace.is_failing(),
             refused: refused
-                .map(|due| due.notices[0].episode.alert.message.clone())
+                .map(|due| describe(&due.notices[0].episode.alert))
                 .collect(),
         }
     }
@@ -675,6 +676,15 @@ impl Attempt {
     fn is_forced(&self) -> bool {
         self.batch.blocked_for >= BLOCKED_MAX
     }
+}
+
+/// Returns the message of `alert`, and its labels, because all alerts of a rule can have the same message.
+fn describe(alert: &Alert) -> String {
+    let labels = alert
+        .labels
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"));
+    format!("{} ({})", alert.message, Vec::from_iter(labels).join(", "))
 }
 
 /// Returns, for the debug log, why `notice` about `alert` is due for `receiver`.

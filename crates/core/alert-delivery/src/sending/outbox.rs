@@ -16,6 +16,7 @@ use super::queue::{Place, Queue};
 use super::search::{Next, Search};
 use super::sweep::Ids;
 use crate::attempt::SendOutcome;
+use crate::log::Certainty;
 use peermon_alert_rules::support::fairness::{Claim, interleave};
 use peermon_alert_rules::support::size::alert_size;
 use peermon_model::Instant;
@@ -36,7 +37,7 @@ const CAUSES_MAX: usize = 4;
 pub(crate) struct Outbox {
     due: BTreeMap<String, Due>,
     queue: Queue,
-    /// The number of messages from this outbox that the receiver has accepted.
+    /// Grows whenever the receiver accepts an alert of this outbox, from any sender.
     accepted: u64,
     /// The number of messages that have failed since it last accepted one.
     failures: u32,
@@ -128,6 +129,16 @@ impl Outbox {
         is_standby: bool,
     ) {
         let Some(first) = notices.first() else {
+            let entry = planner.log.entry(planner.receiver, alert);
+            let delivered = entry.filter(|held| held.value.certainty == Certainty::Confirmed);
+            let attempted = self.get(alert).and_then(|due| due.attempted);
+            if delivered
+                .zip(attempted)
+                .is_some_and(|(held, time)| held.changed >= time)
+            {
+                // Another sender has delivered it.
+                self.handle_accepted(&[alert]);
+            }
             self.remove(alert);
             return;
         };
@@ -271,10 +282,17 @@ impl Outbox {
         }
 
         let accepted = self.accepted;
+        let dues = alerts.iter().filter_map(|alert| self.get(alert));
+        let changes = dues
+            .map(|due| due.notices.len())
+            .sum::<usize>()
+            .min(notices);
         let mut cause = None;
         for &alert in alerts {
             self.change(alert, |due| {
-                let next = due.search.handle_failure(outcome, notices, accepted);
+                let next = due
+                    .search
+                    .handle_failure(outcome, (changes, notices), accepted);
                 if let Next::Wait(wait) | Next::GiveUp(wait) = next {
                     due.retry_at = now + wait;
                     cause = Some(alert);

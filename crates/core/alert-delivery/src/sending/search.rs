@@ -17,6 +17,8 @@ const REFUSED_RETRY_MAX: Duration = Duration::from_mins(5);
 const FAILED_RETRY_MAX: Duration = Duration::from_mins(1);
 /// The number of refusals after which an episode that has ended is dropped.
 const REFUSALS_MAX: u32 = 5;
+/// For how many failures of an alert it counts that the receiver has accepted another message. After more, it may be down.
+const FAILURES_AFTER_SUCCESS: u32 = 3;
 /// The number of other failures after which an alert is tried without its annotations.
 const FAILURES_IN_FULL: u32 = 3;
 
@@ -31,6 +33,8 @@ pub(super) struct Search {
     has_failed: bool,
     /// The last failure, and how many messages the receiver had accepted by then.
     last: Option<(SendOutcome, u64)>,
+    /// For how many more failures the receiver is known to accept others.
+    works_for: u32,
     /// How often the alert has failed alone, once it was known that the receiver accepts others.
     failures_alone: u32,
     /// How often it was refused alone, and how many messages the receiver had accepted at the first refusal.
@@ -95,11 +99,12 @@ impl Search {
         self.tries_whole = self.part.is_some() && !self.is_cause();
     }
 
-    /// Notes the `outcome` of a failed message with `alerts` alerts. The receiver has `accepted` that many messages so far.
+    /// Notes the `outcome` of a failed message with `alerts` alerts, of which `changes` were due. The others are the first to
+    /// be left out. The receiver has `accepted` that many messages so far.
     pub(super) fn handle_failure(
         &mut self,
         outcome: SendOutcome,
-        alerts: usize,
+        (changes, alerts): (usize, usize),
         accepted: u64,
     ) -> Next {
         if matches!(outcome, SendOutcome::Unreachable | SendOutcome::Accepted) {
@@ -107,18 +112,21 @@ impl Search {
         }
         let before = self.last.replace((outcome, accepted));
         let was_whole = std::mem::take(&mut self.tries_whole);
-        let have_others_passed = before.is_some_and(|(_, count)| count < accepted);
+        self.works_for = match before {
+            Some((_, count)) if count < accepted => FAILURES_AFTER_SUCCESS,
+            _ => self.works_for.saturating_sub(1),
+        };
 
         match outcome {
             // `Pace` lowers the size limit.
             SendOutcome::TooLarge if alerts > 1 => {}
             _ if alerts > 1 && was_whole => {}
-            _ if alerts > 1 => self.narrow(outcome, alerts),
+            _ if alerts > 1 => self.narrow(outcome, changes),
             SendOutcome::TooLarge | SendOutcome::Refused if !self.is_shortened => {
                 self.is_shortened = true;
             }
             SendOutcome::TooLarge | SendOutcome::Refused => return self.handle_refusal(accepted),
-            _ if have_others_passed || self.is_cause() => return self.handle_lone_failure(outcome),
+            _ if self.works_for > 0 || self.is_cause() => return self.handle_lone_failure(outcome),
             _ => {}
         }
         Next::Retry

@@ -58,6 +58,14 @@ impl Faults {
         faults.partial_at = (result.is_ok() && faults.error.is_some()).then(Instant::now);
     }
 
+    /// Notes that a probe has not reached the receiver. Its messages then wait without an attempt.
+    pub(crate) fn handle_unreachable(&mut self, receiver: &str) {
+        let faults = self.receivers.entry(receiver.into()).or_default();
+        faults
+            .error
+            .get_or_insert_with(|| "it cannot be reached, so its messages wait".into());
+    }
+
     /// Takes the result of a trial message or a heartbeat.
     pub(crate) fn handle_trial(
         &mut self,

@@ -257,6 +257,9 @@ impl Service {
                 let outcome = panic::catch_async(Box::pin(delivery::probe(cx, &receiver))).await;
                 let outcome = outcome.unwrap_or(SendOutcome::Accepted);
                 tracing::debug!(receiver, ?outcome, "probed a receiver from a minority");
+                if outcome == SendOutcome::Unreachable {
+                    self.faults.lock().handle_unreachable(&receiver);
+                }
                 self.update(|alerter, moment| alerter.handle_probe(moment, &receiver, outcome));
             }
             Output::FillWindows(_) | Output::Evaluate(_) => {

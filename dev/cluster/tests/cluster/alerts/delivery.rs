@@ -74,6 +74,7 @@ fn alert_that_the_receiver_cannot_process_does_not_block_its_group() {
             let problems = sim.problems(OWNER).await;
             let problem = &problems["alerts.receiver.hook"];
             assert!(problem.contains("it refuses the alert"), "{problem}");
+            assert!(problem.contains("unit=7"), "{problem}");
             assert!(!problem.contains("others"), "{problem}");
 
             sim.receiver().rejects = None;

@@ -100,7 +100,7 @@ fn minority_sends_nothing_after_the_partition_and_says_what_it_dropped() {
 
 #[test]
 #[ignore = "system: slow simulation"]
-fn minority_records_what_it_could_not_send_about_a_majority_that_was_really_down() {
+fn majority_that_was_really_down_is_reported_once_the_receiver_is_back() {
     run(5, async |sim| {
         sim.receiver().is_down = true;
         (0..3).for_each(|host| sim.crash(host));
@@ -110,9 +110,14 @@ fn minority_records_what_it_could_not_send_about_a_majority_that_was_really_down
         sim.receiver().is_down = false;
         pass(40).await;
 
-        let dropped = sim.recorded("alert.dropped").await;
+        assert_eq!(sim.recorded("alert.dropped").await, [].into());
         for key in sim.keys("node-down", 0..3) {
-            assert!(dropped.contains(&key), "{dropped:?}");
+            let notices = Vec::from_iter(sim.notices().filter(|notice| notice.key == key));
+            let durations = notices.iter().map(|one| one.end.map(|end| end - one.start));
+            assert!(
+                matches!(Vec::from_iter(durations)[..], [Some(40..70)]),
+                "{notices:?}"
+            );
         }
     });
 }
