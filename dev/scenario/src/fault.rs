@@ -203,6 +203,17 @@ impl FaultKind {
         }
     }
 
+    /// Returns whether a receiver calls an alert invalid. A daemon then gives up its ended episodes, and says so.
+    pub(crate) fn refuses_for_good(&self) -> bool {
+        matches!(
+            self,
+            Self::ReceiverFailsOn {
+                status: Some(400),
+                ..
+            }
+        )
+    }
+
     /// Returns the rule whose alert a receiver fails on.
     pub fn failed_rule(&self) -> Option<&str> {
         match self {

@@ -285,7 +285,7 @@ impl<'a> Delivery<'a> {
     }
 
     /// Returns whether an episode that could not be sent must still be owed at the end of `span`: it is not muted, its rule
-    /// is not removed, and no node loses its disk or stays away with it.
+    /// is not removed, the receiver does not call it invalid, and no node loses its disk or stays away with it.
     fn is_kept(&self, span: Range<u32>) -> bool {
         let scenario = self.scenario;
         let removal = FaultKind::RuleRemoved {
@@ -293,9 +293,11 @@ impl<'a> Delivery<'a> {
         };
         span.end <= scenario.duration
             && !self.muted.may.overlaps(span.clone())
-            && !scenario
-                .faults_in(span.clone())
-                .any(|kind| *kind == removal)
+            && !scenario.faults_in(span.clone()).any(|kind| {
+                *kind == removal
+                    || (kind.refuses_for_good()
+                        && kind.fails_alert(self.receiver, self.about.labels))
+            })
             && scenario.all_nodes().all(|node| {
                 scenario.keeps_disk(node, span.clone()) && scenario.is_running(node, span.end)
             })

@@ -14,6 +14,8 @@ pub(crate) const PROBE_FAILING: &str = "probe-failing";
 
 /// The seconds for which a starting node waits for the other members.
 const BOOT_WAIT: u32 = 60;
+/// The seconds for which a node reports that it has given up an episode.
+const LOSS_SHOWN: u32 = 900;
 
 pub(super) fn target_down() -> AlertingRule {
     AlertingRule {
@@ -269,6 +271,8 @@ fn troubled(scenario: &Scenario, node: usize) -> Bounds {
             });
         !side.is_empty() && (!has_duties_done || scenario.faults_at(time).any(is_trouble))
     });
+    let dropping = scenario.during(FaultKind::refuses_for_good);
+    let troubled = troubled.or(&dropping.widen(0, LOSS_SHOWN));
     optional(scenario, node, &troubled.widen(0, 60 + 120))
 }
 
