@@ -288,6 +288,27 @@ fn new_warnings_become_a_limited_number_of_events() {
 }
 
 #[test]
+fn only_an_unrestricted_log_gives_public_events() {
+    for (setting, is_public) in [(Some("0\n"), true), (Some("1\n"), false), (None, false)] {
+        let mut machine = Machine::new();
+        machine.run(1);
+        if let Some(setting) = setting {
+            machine.write("proc/sys/kernel/dmesg_restrict", setting);
+        }
+        machine.log(2, NVME_RESET);
+        machine.run(2);
+
+        let mut events = machine.setup.faults.take_events();
+        events.retain(|event| event.contains(NVME_RESET));
+        assert_eq!(events.len(), 2, "a warning and a fault");
+        for mut event in events {
+            peermon_api::kernel_log::hide_in_event(&mut event);
+            assert_eq!(event.contains(NVME_RESET), is_public, "{event:?}");
+        }
+    }
+}
+
+#[test]
 fn helper_passes_on_errors_despite_a_flood() {
     let mut machine = Machine::new();
     machine.remove("dev");

@@ -2,6 +2,7 @@
 
 use crate::kinds::Kind;
 use crate::text::one_line;
+use peermon_api::kernel_log::EVIDENCE_PREFIX;
 
 /// What a check has found.
 #[derive(Clone, PartialEq, Debug)]
@@ -28,6 +29,11 @@ impl Fault {
             evidence: one_line(evidence),
             count: 0,
         }
+    }
+
+    /// Creates a fault whose evidence is `text` from the kernel log, which not everybody may read.
+    pub fn logged(kind: &'static Kind, device: &str, reason: &str, text: &str) -> Fault {
+        Fault::new(kind, device, reason, &format!("{EVIDENCE_PREFIX}{text}"))
     }
 
     /// Sets how bad it is, such as a number of errors. A rise cancels an acknowledgement.

@@ -4,6 +4,7 @@ use crate::helper::{self, LogReport, ReportFile};
 use crate::kmsg::Device;
 use crate::record::Record;
 use peermon_host::Root;
+use peermon_host::file::read_trimmed;
 use std::io;
 
 /// Where the last read got its records, or why there were none.
@@ -88,4 +89,9 @@ impl KernelLog {
         );
         (records, access)
     }
+}
+
+/// Returns whether the host is known to let all its users read the log.
+pub fn is_public(root: &Root) -> bool {
+    read_trimmed(&root.path("proc/sys/kernel/dmesg_restrict")).is_some_and(|value| value == "0")
 }

@@ -289,7 +289,7 @@ impl Report {
             Some(label) => format!("{reporter} reported {what} ({label})"),
             None => format!("{reporter} reported {what}"),
         };
-        let fault = Fault::new(kind, device, &reason, &format!("kernel log: {evidence}"));
+        let fault = Fault::logged(kind, device, &reason, &evidence);
         Some((self.first, fault))
     }
 }

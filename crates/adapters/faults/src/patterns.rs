@@ -4,7 +4,7 @@
 //! Each pattern therefore starts at the beginning of the line, and fixes more than that.
 
 use crate::fault::Fault;
-use crate::kinds::{self, Kind};
+use crate::kinds;
 use crate::machine_check;
 use crate::record::Record;
 use crate::text::pci_address;
@@ -57,11 +57,6 @@ pub fn classify(record: &Record) -> Option<Finding> {
     fault.map(Finding::Fault)
 }
 
-/// Returns a fault whose evidence is the message `text`.
-fn logged(kind: &'static Kind, device: &str, reason: &str, text: &str) -> Fault {
-    Fault::new(kind, device, reason, &format!("kernel log: {text}"))
-}
-
 /// `nvidia-nvswitch3: SXid (PCI:0000:c1:00.0): 20034, Fatal, Link 30 LTSSM Fault Up`
 fn nvswitch(text: &str) -> Option<Fault> {
     let (_, rest) = text.strip_prefix("nvidia-nvswitch")?.split_once(':')?;
@@ -74,7 +69,7 @@ fn nvswitch(text: &str) -> Option<Fault> {
         _ => return None,
     };
     let reason = format!("NVSwitch {device} reported SXid {number}");
-    Some(logged(kind, &device, &reason, text))
+    Some(Fault::logged(kind, &device, &reason, text))
 }
 
 /// `NVRM: GPU 0000:01:00.0: RmInitAdapter failed! (0x22:0x56:894)`
@@ -83,7 +78,12 @@ fn nvidia_start(text: &str) -> Option<Fault> {
     let device = pci_address(address)?;
     message.strip_prefix("RmInitAdapter failed")?;
     let reason = format!("GPU {device} did not start");
-    Some(logged(&kinds::GPU_NOT_STARTED, &device, &reason, text))
+    Some(Fault::logged(
+        &kinds::GPU_NOT_STARTED,
+        &device,
+        &reason,
+        text,
+    ))
 }
 
 /// `Memory failure: 0x3a2b1c: recovery action for dirty LRU page: Recovered`
@@ -93,7 +93,12 @@ fn lost_page(text: &str) -> Option<Fault> {
         return None;
     }
     let reason = "a page of memory had an uncorrectable error";
-    Some(logged(&kinds::MEMORY_UNCORRECTABLE, "memory", reason, text))
+    Some(Fault::logged(
+        &kinds::MEMORY_UNCORRECTABLE,
+        "memory",
+        reason,
+        text,
+    ))
 }
 
 /// `DRIVER 0000:01:00.0: MESSAGE`
@@ -130,7 +135,7 @@ fn pci_device(text: &str) -> Option<Fault> {
         _ => return None,
     };
     let reason = format!("{driver} device {device} {reason}");
-    Some(logged(kind, &device, &reason, text))
+    Some(Fault::logged(kind, &device, &reason, text))
 }
 
 /// `nvme nvme0: I/O 12 QID 3 timeout, reset controller`
@@ -151,7 +156,7 @@ fn nvme(text: &str) -> Option<Fault> {
         return None;
     };
     let reason = format!("drive {device} {reason}");
-    Some(logged(kind, device, &reason, text))
+    Some(Fault::logged(kind, device, &reason, text))
 }
 
 /// `ata3.00: exception Emask 0x0 ... frozen` or `mpt3sas_cm0: sending diag reset !!`
@@ -164,7 +169,7 @@ fn storage_controller(text: &str) -> Option<Fault> {
         && message.ends_with(" frozen");
     let is_sas = device.starts_with("mpt") && message.starts_with("sending diag reset");
     let reason = || format!("{device} stopped responding and was reset");
-    (is_ata || is_sas).then(|| logged(&kinds::DRIVE_RESET, device, &reason(), text))
+    (is_ata || is_sas).then(|| Fault::logged(&kinds::DRIVE_RESET, device, &reason(), text))
 }
 
 /// `NETDEV WATCHDOG: eth0 (ixgbe): transmit queue 0 timed out`, or since Linux 6.8
@@ -187,7 +192,7 @@ fn network_adapter(text: &str) -> Option<Fault> {
         return None;
     }
     let reason = format!("{device} stopped transmitting and was reset");
-    Some(logged(&kinds::LINK_RESET, device, &reason, text))
+    Some(Fault::logged(&kinds::LINK_RESET, device, &reason, text))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use peermon_api::hardware::{
     AcknowledgeFaults, Acknowledgement, FaultList, FaultView, HardwareCheck, ListFaults,
     NodeHardware, ReadHardware,
 };
-use peermon_api::{Caller, Error, JournalEvent, find_node};
+use peermon_api::{Caller, Error, JournalEvent, Role, find_node, kernel_log};
 use peermon_faults::Faults;
 use peermon_localfile::write_durably;
 use peermon_model::NodeId;
@@ -67,10 +67,11 @@ async fn read(service: Service, _: NodeId, _: ReadHardware) -> Result<NodeHardwa
     Ok(NodeHardware {
         faults: faults.list(&service.cx.host.name()),
         checks,
+        is_kernel_log_public: faults.is_log_public(),
     })
 }
 
-async fn list(cx: Context, _: Caller, request: ListFaults) -> Result<FaultList, Error> {
+async fn list(cx: Context, caller: Caller, request: ListFaults) -> Result<FaultList, Error> {
     let fan_out = FanOut::new(&cx, request.nodes.as_deref())?;
     let share = fan_out.share(FAULTS_MAX);
 
@@ -81,7 +82,10 @@ async fn list(cx: Context, _: Caller, request: ListFaults) -> Result<FaultList, 
             all.unanswered.insert(node.clone(), reason.into());
         }
         // A node can speak only for itself.
-        for fault in found.faults.into_iter().take(share) {
+        for mut fault in found.faults.into_iter().take(share) {
+            if caller.role < Role::Admin && !found.is_kernel_log_public {
+                kernel_log::hide_in_evidence(&mut fault.evidence);
+            }
             let node = node.clone();
             all.faults.push(FaultView { node, ..fault });
         }

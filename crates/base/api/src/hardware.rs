@@ -47,15 +47,15 @@ pub struct FaultView {
     pub node: String,
     /// Identifies the fault on its node. It changes if the fault returns after an acknowledgement.
     pub id: u64,
-    /// `gpu`, `drive`, `memory`, `cpu`, `pcie` or `link`.
+    /// `gpu`, `drive`, `memory`, `cpu`, `pcie`, `link` or `zfs`.
     pub component: String,
-    /// The kernel's name for the device, or its PCI address.
+    /// The kernel's name for the device or pool, or its PCI address.
     pub device: String,
     /// The kind of fault, such as `lost`.
     pub kind: String,
     /// What was found.
     pub reason: String,
-    /// The reading or message that shows it.
+    /// The reading or message that shows it. Only admins get a line of a restricted kernel log.
     #[serde(default)]
     pub evidence: String,
     /// What to do about it.
@@ -92,6 +92,9 @@ pub struct NodeHardware {
     pub faults: Vec<FaultView>,
     /// The checks, by name.
     pub checks: Vec<HardwareCheck>,
+    /// Whether all users of the host can read its kernel log, which evidence may quote.
+    #[serde(default)]
+    pub is_kernel_log_public: bool,
 }
 
 impl Call for ReadHardware {

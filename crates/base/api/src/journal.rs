@@ -1,5 +1,6 @@
 //! Events that are kept in history.
 
+use crate::kernel_log::PUBLIC;
 use peermon_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -17,4 +18,18 @@ pub struct JournalEvent {
     /// Details, which depend on `kind`.
     #[serde(default)]
     pub data: serde_json::Value,
+}
+
+impl JournalEvent {
+    /// Returns whether the message or the data contains `text`.
+    pub fn contains(&self, text: &str) -> bool {
+        self.message.contains(text) || self.data.to_string().contains(text)
+    }
+
+    /// Drops the data, except for its summary and the field that says who may read the message.
+    pub fn make_brief(&mut self) {
+        let field = |name: &str| Some((name.to_string(), self.data.get(name)?.clone()));
+        let kept = serde_json::Map::from_iter(["summary", PUBLIC].into_iter().filter_map(field));
+        self.data = (!kept.is_empty()).then_some(kept).into();
+    }
 }

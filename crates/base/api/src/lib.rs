@@ -27,6 +27,7 @@ pub mod hardware;
 mod health;
 pub mod history;
 mod journal;
+pub mod kernel_log;
 mod known;
 mod limited;
 mod live;

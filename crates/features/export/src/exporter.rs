@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use merged::Sender;
 use peermon_api::archive::{LogPage, RawSeries, ReadLog};
+use peermon_api::kernel_log;
 use peermon_backends::{Error, WriteReport};
 use peermon_model::{NodeId, SeriesKey};
 use peermon_runtime::{CLOCK_LEAD_MAX, Context, is_live};
@@ -222,6 +223,8 @@ impl Exporter {
     }
 
     /// Leaves out what is far in the future. It would stay in the destination, beyond its retention.
+    ///
+    /// The destination's readers need not be admins, so this also hides the text of restricted kernel logs.
     pub(crate) fn without_future(&mut self, node: &str, mut page: LogPage) -> LogPage {
         let limit = peermon_runtime::now() + CLOCK_LEAD_MAX;
         let count = |page: &LogPage| {
@@ -234,6 +237,9 @@ impl Exporter {
         };
         let before = count(&page);
         page.events.retain(|event| event.time <= limit);
+        for event in &mut page.events {
+            kernel_log::hide_in_event(event);
+        }
         page.series.retain_mut(|series| {
             series.points.retain(|(time, _)| *time <= limit);
             !series.points.is_empty()
@@ -501,6 +507,25 @@ mod tests {
         let saved = exporter(&cx).cursors.get(cx.host.id()).await;
         assert_eq!((saved.done, saved.since), ((0..start + 9).into(), None));
         Ok(())
+    }
+
+    #[tokio::test]
+    async fn text_of_a_restricted_kernel_log_is_not_exported() {
+        let cluster = Cluster::new(1, &[]);
+        let line = |is_public| peermon_api::JournalEvent {
+            time: now(),
+            kind: peermon_api::hardware::KERNEL_WARNING.into(),
+            node: "n0".into(),
+            message: "a line".into(),
+            data: serde_json::json!({ kernel_log::PUBLIC: is_public }),
+        };
+        let page = LogPage {
+            events: vec![line(true), line(false)],
+            ..LogPage::default()
+        };
+        let page = exporter(&cluster.node(0)).without_future("n0", page);
+        let messages = Vec::from_iter(page.events.iter().map(|event| &*event.message));
+        assert_eq!(messages, ["a line", kernel_log::HIDDEN]);
     }
 
     #[tokio::test]

@@ -1,9 +1,10 @@
 //! A hardware fault from its report to its acknowledgement.
 
-use super::fixture::{start, start_with};
+use super::fixture::{BINARY, start, start_with};
 use anyhow::{Result, ensure};
-use peermon_testbed::{TestDir, eventually};
+use peermon_testbed::{TestDir, WITHOUT_PROBES, eventually, free_address, stdout};
 use std::fs;
+use std::process::Command;
 
 const SURVEY: &str = r#"{"lacks_smartctl": false, "drives": {
     "nvme0": {"health": {"failure": "it has become read-only"}}
@@ -68,4 +69,42 @@ fn faults_change_placement_until_an_administrator_acknowledges_them() -> Result<
         Ok(())
     })?;
     shows("status sick --health", &["is healthy"])
+}
+
+#[test]
+fn only_admins_see_evidence_from_a_restricted_kernel_log() -> Result<()> {
+    const LINE: &str = "nvme nvme0: Disabling device after reset failure: payroll";
+    const OTHER_PROBES_OFF: &str = "probes.without = ['sockets', 'resolver', 'mount', 'write', \
+        'fork', 'limits', 'ssh', 'time', 'cpu', 'space']\n";
+    for (setting, is_public) in [("0", true), ("1", false)] {
+        let dir = TestDir::new()?;
+        let host = dir.path().join("host");
+        for (file, text) in [
+            ("dev/kmsg", &*format!("3,1,0,-;{LINE}\n")),
+            ("proc/sys/kernel/dmesg_restrict", setting),
+            ("proc/stat", "cpu0 1 0 1 1"),
+        ] {
+            let file = host.join(file);
+            fs::create_dir_all(file.parent().expect("a parent"))?;
+            fs::write(file, text)?;
+        }
+        let http = free_address()?;
+        let node = start_with(&dir, "sick", |spec| {
+            spec.http = Some(http);
+            // Turning off the probe `kmsg` would stop all use of the log.
+            spec.config = spec.config.replace(WITHOUT_PROBES, OTHER_PROBES_OFF);
+            spec.config += &format!("host_root = {host:?}\n");
+        })?;
+        eventually("the evidence", || {
+            let output = node.run("fault")?;
+            ensure!(output.contains("payroll"), "{output}");
+            Ok(())
+        })?;
+
+        let url = format!("http://{http}");
+        let output = stdout(Command::new(BINARY).args(["--api", &url, "fault"]))?;
+        ensure!(output.contains("nvme0 was disabled"), "{output}");
+        ensure!(output.contains("payroll") == is_public, "{output}");
+    }
+    Ok(())
 }

@@ -106,6 +106,8 @@ fn is_known_difference(name: &str, labels: &BTreeSet<String>) -> bool {
         }
         // The overlay's bonds exist only in sysfs, and peermon lists interfaces from procfs.
         "node_network_info" | "node_network_up" => has("device", "bond7") || has("device", "bond8"),
+        // node_exporter 1.5 does not know this state.
+        "node_zfs_zpool_state" => has("state", "suspended"),
         // peermon omits disconnected and faulty sensors.
         "node_hwmon_temp_celsius" => {
             has("chip", "w83627ehf") && (has("sensor", "temp2") || has("sensor", "temp3"))

@@ -5,7 +5,8 @@ use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::privacy::Privacy;
 use crate::process_info::{ProcessInfo, find_workload};
 use peermon_api::hardware::{KERNEL_WARNING, WORKLOAD_GPU_ERROR};
-use peermon_faults::kernel_log::{Access, KernelLog};
+use peermon_api::kernel_log::PUBLIC;
+use peermon_faults::kernel_log::{Access, KernelLog, is_public};
 use peermon_faults::machine_check::Assembler;
 use peermon_faults::patterns::{Finding, classify};
 use peermon_faults::record::{Record, WARNING};
@@ -71,6 +72,9 @@ impl Collector for Reader {
         let now = round.now;
         let log = self.log.get_or_insert_with(|| KernelLog::open(&self.root));
         let (records, access) = log.read();
+        if !records.is_empty() || self.access.is_none() {
+            self.faults.set_log_public(is_public(&self.root));
+        }
         if self.access.as_ref() != Some(&access) {
             self.report_access(&access);
             self.access = Some(access);
@@ -97,8 +101,8 @@ impl Collector for Reader {
         if self.warnings_omitted > 0 && self.warnings.tokens() >= EVENTS_BURST / 2.0 {
             let count = std::mem::take(&mut self.warnings_omitted);
             let message = format!("{count} kernel warnings were left out");
-            self.faults
-                .emit(KERNEL_WARNING, message, json!({ "level": WARNING }));
+            let data = json!({ "level": WARNING, PUBLIC: true });
+            self.faults.emit(KERNEL_WARNING, message, data);
         }
         Ok(())
     }
@@ -129,7 +133,7 @@ impl Reader {
             EVENTS_RESERVED
         };
         if self.warnings.tokens() >= reserved + 1.0 && self.warnings.try_take(1.0, now) {
-            let data = json!({ "level": record.level });
+            let data = json!({ "level": record.level, PUBLIC: self.faults.is_log_public() });
             self.faults.emit(KERNEL_WARNING, record.text.clone(), data);
         } else {
             self.warnings_omitted += 1;
@@ -162,10 +166,10 @@ impl Reader {
                 let reason = format!("{gpu} reported Xid {}: {}", xid.number, xid.meaning);
                 // The message can name a process.
                 let evidence = match self.privacy.level(now) {
-                    ProcessPrivacy::Names => format!("kernel log: {}", record.text),
-                    _ => format!("kernel log: Xid {} of {}", xid.number, xid.device),
+                    ProcessPrivacy::Names => record.text.clone(),
+                    _ => format!("Xid {} of {}", xid.number, xid.device),
                 };
-                let fault = Fault::new(kind, &xid.device, &reason, &evidence);
+                let fault = Fault::logged(kind, &xid.device, &reason, &evidence);
                 self.raise(now, record, fault);
             }
         }

@@ -9,8 +9,8 @@ use crate::gpus::GpuUsers;
 use crate::growth::Growth;
 use crate::kinds::{Clears, Kind};
 use crate::text::one_line;
-use peermon_api::JournalEvent;
 use peermon_api::hardware::{FaultEffect, FaultView, HardwareCheck};
+use peermon_api::{JournalEvent, kernel_log};
 use peermon_model::{Instant, Metric, Sample, Timestamp, Unit};
 use serde_json::json;
 use std::cmp::Reverse;
@@ -52,6 +52,7 @@ struct State {
     boot_id: String,
     /// Records of the kernel log before this sequence number have already raised their faults.
     log_position: u64,
+    is_log_public: bool,
     inventory: Inventory,
     /// By the drive's serial number.
     drive_growth: BTreeMap<String, Growth>,
@@ -207,6 +208,16 @@ impl Faults {
         is_new
     }
 
+    /// Returns whether all users of the host can read its kernel log. It is false until it is known.
+    pub fn is_log_public(&self) -> bool {
+        self.lock().is_log_public
+    }
+
+    /// Sets what [`Faults::is_log_public`] returns, and what later events say about their evidence.
+    pub fn set_log_public(&self, is_public: bool) {
+        self.lock().is_log_public = is_public;
+    }
+
     /// Sets the state of a check. `fix` is `None` unless it should run and does not.
     pub fn set_check(&self, name: &'static str, detail: &str, fix: Option<&str>) {
         let check = HardwareCheck {
@@ -336,6 +347,7 @@ impl State {
             "kind": fault.kind.name,
             "effect": fault.kind.effect,
             "evidence": fault.evidence,
+            kernel_log::PUBLIC: self.is_log_public,
         });
         self.emit(event, format!("{prefix}{}", fault.reason), data);
         self.is_unsaved = true;

@@ -2,11 +2,10 @@
 
 use crate::error::Result;
 use crate::page::{Page, Record};
-use peermon_api::{JournalEvent, ProcessesResponse};
+use peermon_api::{JournalEvent, ProcessesResponse, kernel_log};
 use peermon_model::Timestamp;
 use peermon_page_log::Choice;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,6 +39,9 @@ pub struct EventFilter {
     pub contains: String,
     /// Whether to omit the data, except for its `summary` field.
     pub brief: bool,
+    /// Whether to hide the text of restricted kernel logs, also from the search for `contains`.
+    #[serde(default)]
+    pub hide_kernel_log: bool,
     /// The maximum number of events.
     pub limit: usize,
 }
@@ -232,13 +234,14 @@ impl<'a> EventSearch<'a> {
         }
 
         let mut event = record.event()?;
-        let text = &filter.contains;
-        if !event.message.contains(text) && !event.data.to_string().contains(text) {
+        if filter.hide_kernel_log {
+            kernel_log::hide_in_event(&mut event);
+        }
+        if !event.contains(&filter.contains) {
             return None;
         }
         if filter.brief {
-            let summary = event.data.get("summary");
-            event.data = summary.map_or(Value::Null, |summary| json!({ "summary": summary }));
+            event.make_brief();
         }
         Some(event)
     }
@@ -258,6 +261,7 @@ mod tests {
     use super::*;
     use peermon_api::ProcessView;
     use peermon_model::WorkloadKind;
+    use serde_json::json;
 
     #[test]
     fn process_in_a_workload_of_a_later_version_is_kept() {

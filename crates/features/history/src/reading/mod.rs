@@ -28,7 +28,7 @@ use context::scope::Scope;
 use evaluate::former;
 use fetch::peer;
 use peermon_api::history::HistorySource;
-use peermon_api::{Caller, Error};
+use peermon_api::{Caller, Error, Role};
 use peermon_runtime::{Context, Slots};
 use request::{events, holders, processes, promql, select};
 
@@ -91,6 +91,8 @@ impl Queries {
         source: HistorySource,
     ) -> Result<Scope, Error> {
         let slot = self.slots.acquire(&caller.principal).await;
-        Scope::new(&self.evaluator, &caller.principal, slot, nodes, source)
+        let mut scope = Scope::new(&self.evaluator, &caller.principal, slot, nodes, source)?;
+        scope.is_admin = caller.role == Role::Admin;
+        Ok(scope)
     }
 }

@@ -1,13 +1,13 @@
 //! Events, and the reports that are built on history.
 
-use super::{TestResult, ago, emit, publish};
+use super::{TestResult, ago, emit, publish, statement};
 use peermon_api::compare::Compare;
 use peermon_api::hardware::KERNEL_WARNING;
 use peermon_api::history::{ScanEvents, StoredEventsQuery};
-use peermon_api::{Error, JournalEvent};
+use peermon_api::{Caller, Error, JournalEvent, Role};
 use peermon_history::FEATURE;
 use peermon_history::api::{UsageReportQuery, WhyQuery};
-use peermon_model::Value;
+use peermon_model::{Principal, Value};
 use peermon_runtime::now;
 use peermon_runtime::testing::{Cluster, eventually};
 use serde_json::json;
@@ -155,6 +155,60 @@ async fn comparison_names_the_odd_nodes_and_those_without_data() -> TestResult {
         };
         let result = cx.call(&request).await;
         assert!(matches!(result, Err(Error::BadRequest(_))), "{result:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_admins_read_or_search_a_restricted_kernel_log() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let event = |kind: &str, message: &str, data| JournalEvent {
+        time: now(),
+        kind: kind.into(),
+        node: "n1".into(),
+        message: message.into(),
+        data,
+    };
+    let host = cluster.node(1);
+    publish(&host, "cpu.busy", ago(60), &[0.1; 60]).await;
+    host.emit(event(KERNEL_WARNING, "open", json!({ "public": true })));
+    host.emit(event(KERNEL_WARNING, "secret", json!({ "public": false })));
+    // Version 1.0.0 stored these without the field.
+    host.emit(event(KERNEL_WARNING, "old secret", json!({ "level": 4 })));
+    let evidence = json!({ "evidence": "kernel log: secret" });
+    host.emit(event("hardware.fault", "a drive failed", evidence));
+
+    let cx = cluster.node(0);
+    let search = StoredEventsQuery {
+        contains: "secret".into(),
+        ..StoredEventsQuery::default()
+    };
+    eventually("the admin's result", async || {
+        (cx.call(&search).await.ok()?.events.len() == 3).then_some(())
+    })
+    .await;
+
+    let user = || Caller {
+        principal: Principal::User("ada".into()),
+        role: Role::User,
+    };
+    assert_eq!(cx.call_as(user(), &search).await?.events, []);
+
+    let why = WhyQuery {
+        node: Some("n1".into()),
+        ..WhyQuery::default()
+    };
+    let sql = statement("SELECT message, data FROM events");
+    let events = StoredEventsQuery::default();
+    for answer in [
+        json!(cx.call_as(user(), &events).await?).to_string(),
+        json!(cx.call_as(user(), &sql).await?).to_string(),
+        json!(cx.call_as(user(), &why).await?).to_string(),
+    ] {
+        assert!(!answer.contains("secret"), "{answer}");
+        for text in ["\"open\"", "a drive failed", "only admins"] {
+            assert!(answer.contains(text), "{text}: {answer}");
+        }
     }
     Ok(())
 }

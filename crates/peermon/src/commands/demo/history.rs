@@ -5,6 +5,7 @@
 
 use crate::Failure;
 use peermon_api::hardware::KERNEL_WARNING;
+use peermon_api::kernel_log;
 use peermon_api::{JournalEvent, ProcessView, ProcessesResponse, UserView};
 use peermon_collector::Source;
 use peermon_collector::replay::Replay;
@@ -139,7 +140,7 @@ fn append_day(store: &mut Store, now: i64) -> Vec<Arc<Series>> {
         kind: KERNEL_WARNING.into(),
         node: NODE.into(),
         message: "sample-train: page allocation failure: order:0".into(),
-        data: serde_json::Value::Null,
+        data: serde_json::json!({ kernel_log::PUBLIC: true }),
     };
     store.append_events(vec![warning]);
     let jobs = super::workloads::ended_jobs(NODE, time(LEAK.start));

@@ -85,6 +85,8 @@ pub(crate) struct Scope {
     pub(crate) stored_only: bool,
     pub(crate) evaluator: Evaluator,
     pub(crate) owner: Principal,
+    /// Whether the caller has the admin role, and so may read restricted kernel logs.
+    pub(crate) is_admin: bool,
     /// The caller's query slot, and the memory reserved for the node names in this scope. Both are released when the
     /// last clone of the scope is dropped.
     _held: Arc<(Slot, Reservation)>,
@@ -148,6 +150,7 @@ impl Scope {
             stored_only: false,
             evaluator: evaluator.clone(),
             owner,
+            is_admin: false,
             _held: Arc::new((slot, memory)),
         })
     }

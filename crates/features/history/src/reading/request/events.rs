@@ -13,7 +13,7 @@ use crate::store::event_size::event_bytes;
 use futures_util::StreamExt;
 use peermon_api::archive::ReadArchivedEvents;
 use peermon_api::history::{HistorySource, JOB_EVENTS, StoredEvents, StoredEventsQuery};
-use peermon_api::{Caller, Error, JournalEvent};
+use peermon_api::{Caller, Error, JournalEvent, kernel_log};
 use peermon_model::{NodeId, Timestamp};
 use peermon_runtime::Reservation;
 use peermon_storage::{EventFilter, LOCAL, StoredEvent};
@@ -86,6 +86,7 @@ pub(crate) async fn read(scope: &Scope, query: StoredEventsQuery) -> Result<Stor
         nodes: scope.targets.as_ref().map(with_former_names),
         contains: query.contains,
         brief: query.brief,
+        hide_kernel_log: !scope.is_admin,
         // Ask for three times the limit, because a store can have each event three times: in its own log, and in its
         // copies of two other nodes' logs. `Collector::finish` removes the duplicates.
         limit: limit * 3,
@@ -148,6 +149,13 @@ impl Collector {
                         let StoredEvent {
                             origin, mut event, ..
                         } = stored;
+                        // A node that has not been upgraded ignores this part of the filter.
+                        if filter.hide_kernel_log
+                            && kernel_log::hide_in_event(&mut event)
+                            && !event.contains(&filter.contains)
+                        {
+                            continue;
+                        }
                         mark_covered(&mut self.result.unanswered, &origin, &holder);
                         let origin = if origin == LOCAL { &holder } else { &origin };
                         if self.follow_rename(scope, &mut event) {
@@ -192,16 +200,28 @@ impl Collector {
             if !self.follow_rename(scope, &mut event) {
                 continue;
             }
-            let text = &filter.contains;
-            if event.message.contains(text) || event.data.to_string().contains(text) {
+            if filter.hide_kernel_log {
+                kernel_log::hide_in_event(&mut event);
+            }
+            if event.contains(&filter.contains) && !self.has_original(&event) {
                 if filter.brief {
-                    let summary = event.data.get("summary");
-                    event.data = summary.map_or(Value::Null, |value| json!({ "summary": value }));
+                    event.make_brief();
                 }
                 self.add(archive::NAME, event, filter);
             }
         }
         Ok(())
+    }
+
+    /// Returns whether `event` was exported without its message, and a node's store has supplied it whole.
+    fn has_original(&self, event: &JournalEvent) -> bool {
+        if event.message != kernel_log::HIDDEN {
+            return false;
+        }
+        let later = self.found.range((event.time, Default::default())..);
+        later
+            .take_while(|((time, _), _)| *time == event.time)
+            .any(|(_, (_, found))| found.kind == event.kind && found.node == event.node)
     }
 
     /// Updates `event.node` to the node's present name, in case it was renamed after the event. Returns whether
