@@ -79,7 +79,7 @@ stage() { # PREFIX ZSH_DIRECTORY
     [ -z "$licences" ] || install -m 644 "$licences" "$share/doc/peermon/third-party-licences.md"
 
     mkdir -p "$share"/{peermon,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
-    cp -r "$here"/{ansible,bmc-sensors,clustershell,drop-ins,grafana,peermon.toml} "$share/peermon"
+    cp -r "$here"/{ansible,bmc-sensors,clustershell,drop-ins,grafana,peermon.toml,protect-config} "$share/peermon"
     "$generator" help --man "$share/man/man1" >/dev/null
     gzip -9n "$share"/man/man1/*
     "$generator" completions bash >"$share/bash-completion/completions/peermon"
@@ -102,7 +102,7 @@ build_deb() {
     local root=$work/deb compression=-Zxz # dpkg in Debian 10 and 11 cannot read zstd
     [ "$level" != 0 ] || compression=-Znone
     stage "$root/usr" vendor-completions
-    install -D -m 644 "$here/peermon.toml" "$root/etc/peermon/peermon.toml"
+    install -D -m 640 "$here/peermon.toml" "$root/etc/peermon/peermon.toml"
     install -m 644 "$here/../LICENSE-MIT" "$root/usr/share/doc/peermon/copyright"
 
     install -D -m 755 -t "$root/DEBIAN" "$here"/deb/{postinst,prerm,postrm}
@@ -120,7 +120,7 @@ build_rpm() {
     local root=$work/rpm payload=w6.xzdio
     [ "$level" != 0 ] || payload=w0.gzdio
     stage "$root/usr" site-functions
-    install -D -m 644 "$here/peermon.toml" "$root/etc/peermon/peermon.toml"
+    install -D -m 640 "$here/peermon.toml" "$root/etc/peermon/peermon.toml"
 
     rpmbuild -bb --quiet --target "$arch-linux" "$here/peermon.spec" \
         --define "package_version $version" --define "package_release $release" \
@@ -132,7 +132,8 @@ build_rpm() {
 build_tar() {
     local name=peermon-${version/\~/-}-linux-$arch
     stage "$work/$name" site-functions
-    sed -i 's|=/usr/bin/peermon|=/usr/local/bin/peermon|' "$work/$name"/lib/systemd/system/*
+    sed -i -e 's|=/usr/bin/peermon|=/usr/local/bin/peermon|' -e 's|+/usr/share/|+/usr/local/share/|' \
+        "$work/$name"/lib/systemd/system/*
     tar --create --owner 0 --group 0 --numeric-owner --sort name --directory "$work" "$name" |
         gzip -n "-$((level > 0 ? level : 1))" >"$output/$name.tar.gz"
 }

@@ -23,6 +23,7 @@ cp -a "%{staged}/." "%{buildroot}"
 
 %post
 systemd-sysusers peermon.conf
+/usr/share/peermon/protect-config
 if [ "$1" = 1 ]; then
     systemctl --no-reload preset peermon.service || :
 fi
@@ -45,7 +46,8 @@ fi
 
 %files
 %dir /etc/peermon
-%config(noreplace) /etc/peermon/peermon.toml
+# The group peermon does not exist yet when the files are unpacked.
+%config(noreplace) %verify(not group) /etc/peermon/peermon.toml
 /usr/bin/peermon
 /usr/lib/NetworkManager/dispatcher.d/pre-down.d/peermon
 /usr/lib/systemd/system/*.service

@@ -56,7 +56,6 @@ add_peermon() {
     install -d -m 1777 "$root/tmp"
     install -d -m 700 "$root/var/lib/peermon"
     install -d "$root/run/peermon"
-    : >"$root/etc/peermon/peermon.toml"
     printf '%s\n' root:x:0:0::/:/bin/sh "peermon:x:$user:$user::/var/lib/peermon:/bin/sh" >"$root/etc/passwd"
     printf '%s\n' root:x:0: "peermon:x:$user:" >"$root/etc/group"
 }
@@ -92,7 +91,7 @@ write_layout() {
     "User": "$user:$user",
     "Env": [
       "PATH=/usr/bin",
-      "PEERMON_CONFIG=/etc/peermon/peermon.toml",
+      "CONFIGURATION_DIRECTORY=/etc/peermon",
       "PEERMON_STATE_DIR=/var/lib/peermon",
       "PEERMON_API_SOCKET=/run/peermon/peermon.sock"
     ],

@@ -55,6 +55,7 @@ printf '[Unit]\nWants=sysinit.target\n' > etc/systemd/system/only.target
 if [ -n "$program" ]; then
     cp "$packaging"/peermon{,-sleep}.service etc/systemd/system
     cp "$program" usr/bin/peermon
+    install -D -t usr/share/peermon "$packaging"/{peermon.toml,protect-config}
     systemd-sysusers --root=. "$packaging/peermon.sysusers"
     echo Wants=peermon.service >> etc/systemd/system/only.target
 fi
@@ -199,6 +200,40 @@ impl Drop for Container {
         }
         drop(self.unshare.wait());
     }
+}
+
+#[test]
+#[ignore = "system: needs root and systemd"]
+fn unit_protects_its_configuration_also_after_an_upgrade() -> Result<()> {
+    if !Testbed::available_or_skip() || require_program("systemd-sysusers", "systemd").is_none() {
+        return Ok(());
+    }
+    let directory = TestDir::new()?;
+    let container = Container::new(&directory)?;
+    let modes_after = |change: &str| {
+        container.shell(&format!(
+            "systemctl start peermon
+            cd /etc/peermon
+            {change}
+            systemctl restart peermon
+            stat -c %U:%G:%a . peermon.toml | xargs"
+        ))
+    };
+
+    let protected = "root:root:755 root:peermon:640\n";
+    assert_eq!(modes_after("")?, protected);
+    let old = "chown peermon: .; chown root: peermon.toml; chmod 644 peermon.toml";
+    assert_eq!(modes_after(old)?, protected);
+    let chosen = modes_after("chmod 644 peermon.toml")?;
+    assert_eq!(chosen, "root:root:755 root:peermon:644\n");
+
+    // The sandbox does not rely on the directory's mode.
+    container.shell(
+        "chmod 777 /etc/peermon
+        pid=$(systemctl show --value -p MainPID peermon)
+        nsenter --mount --target $pid sh -c '! touch /etc/peermon/new'",
+    )?;
+    Ok(())
 }
 
 #[test]

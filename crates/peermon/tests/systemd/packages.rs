@@ -76,6 +76,8 @@ fn check_installed(container: &Container, prefix: &str) -> Result<()> {
         "systemctl is-enabled peermon
         test $(readlink /proc/$(systemctl show --value -p MainPID peermon)/exe) = {prefix}/bin/peermon
         test $(stat -c %U:%a /var/lib/peermon) = peermon:700
+        test $(stat -c %U:%a /etc/peermon) = root:755
+        test $(stat -c %U:%G:%a /etc/peermon/peermon.toml) = root:peermon:640
         systemctl reload peermon
         systemctl cat peermon-mount
         systemctl is-active peermon-hardware
