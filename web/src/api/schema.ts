@@ -822,22 +822,26 @@ export interface Responses {
     };
     "services/deregister": {
       api_url?: string | null;
+      by_admin?: boolean;
       health: "healthy" | "starting" | "failing";
       labels: {
         [k: string]: string;
       };
       name: string;
+      owned_since?: number | null;
       owner: string;
       port: number;
       problem?: string | null;
     };
     "services/register": {
       api_url?: string | null;
+      by_admin?: boolean;
       health: "healthy" | "starting" | "failing";
       labels: {
         [k: string]: string;
       };
       name: string;
+      owned_since?: number | null;
       owner: string;
       port: number;
       problem?: string | null;
@@ -1973,11 +1977,13 @@ export interface SeriesSummary {
 }
 export interface ServiceRecord {
   api_url?: string | null;
+  by_admin?: boolean;
   health: "healthy" | "starting" | "failing";
   labels: {
     [k: string]: string;
   };
   name: string;
+  owned_since?: number | null;
   owner: string;
   port: number;
   problem?: string | null;

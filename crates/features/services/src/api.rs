@@ -1,12 +1,14 @@
 //! The endpoints for services.
 
 use peermon_api::{Call, Role, Route, Subscribe};
-use peermon_model::Labels;
+use peermon_model::{Labels, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use utoipa::ToSchema;
 
 /// Registers an instance of a service on this node, or renews its lease.
+///
+/// It fails if the name has instances of another owner on any node, unless the caller is an admin.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RegisterService {
@@ -182,6 +184,11 @@ pub struct ServiceRecord {
     pub api_url: Option<String>,
     /// The user or token that registered the instance.
     pub owner: String,
+    /// Whether the owner had the admin role.
+    #[serde(default)]
+    pub by_admin: bool,
+    /// Since when the owner has had the service's name, in Unix seconds.
+    pub owned_since: Option<Timestamp>,
     /// The result of its checks.
     pub health: ServiceHealth,
     /// Why it is failing.

@@ -1,11 +1,12 @@
 //! A cache of the instances that other nodes publish.
 
 use crate::api::{ListServices, ServiceHealth, ServiceInstance, ServiceRecord};
+use crate::ownership::Owners;
 use crate::validate::{self, INSTANCES_MAX};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
-use peermon_model::{Extension, NodeEntry, NodeId};
+use peermon_model::{Extension, NodeEntry, NodeId, Snapshot};
 use peermon_runtime::{Context, PullSource, Pulled, Puller, is_live};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -79,14 +80,13 @@ impl Catalogue {
     pub fn instances(&self, query: &ListServices) -> Vec<ServiceInstance> {
         let table = self.cx.host.table();
         let lists = self.lists.by_node.lock();
-        let mut instances = Vec::new();
-        for node in table.nodes.iter().filter(|node| is_live(node)) {
-            let Some(records) = lists.get(&node.record.id) else {
-                continue;
-            };
-            let records = records.iter().filter(|record| matches(query, record));
-            instances.extend(records.filter_map(|record| instance(node, record)));
-        }
+        let named = live_records(&table, &lists)
+            .filter(|(_, record)| query.name.as_ref().is_none_or(|name| *name == record.name));
+        let owners = Owners::new(named.clone().map(|(_, record)| record));
+        let mut instances: Vec<_> = named
+            .filter(|(_, record)| owners.admits(record) && matches(query, record))
+            .filter_map(|(node, record)| instance(node, record))
+            .collect();
 
         let load = |instance: &ServiceInstance| instance.load.unwrap_or(f64::INFINITY);
         instances.sort_by(|a, b| {
@@ -117,6 +117,17 @@ impl Catalogue {
         let is_settled = |entry: &PullSource| !entry.pull.is_pulling() || entry.failure.is_some();
         let settled = entries.wait_for(|entries| entries.values().all(is_settled));
         timeout(LOAD_TIMEOUT, settled).await.ok();
+    }
+
+    /// Returns the cached instances of `name` on other nodes, and starts to fetch what has changed.
+    pub(crate) fn elsewhere(&self, name: &str) -> Vec<ServiceRecord> {
+        self.refresh(false);
+        let table = self.cx.host.table();
+        let lists = self.lists.by_node.lock();
+        live_records(&table, &lists)
+            .filter(|(node, record)| node.record.id != table.me && record.name == name)
+            .map(|(_, record)| record.clone())
+            .collect()
     }
 
     /// Explains which nodes' instances are missing or may be out of date.
@@ -162,10 +173,12 @@ impl Catalogue {
         let ServiceRecord { name, port, .. } = &instance.service;
         let lists = self.lists.by_node.lock();
         let mut records = lists.get(id).into_iter().flatten();
-        if records.any(|record| record.name == *name && record.port == *port) {
-            return "its labels no longer match".into();
+        let owners = Owners::new(live_records(&table, &lists).map(|(_, record)| record));
+        match records.find(|record| record.name == *name && record.port == *port) {
+            Some(record) if owners.admits(record) => "its labels no longer match".into(),
+            Some(_) => "its name belongs to another owner".into(),
+            None => "its lease ended".into(),
         }
-        "its lease ended".into()
     }
 
     pub(crate) fn updates(&self) -> Updates {
@@ -229,6 +242,17 @@ pub(crate) fn address_of(node: &NodeEntry) -> Option<IpAddr> {
     Some(node.record.address()?.ip().to_canonical())
 }
 
+fn live_records<'a>(
+    table: &'a Snapshot,
+    lists: &'a BTreeMap<NodeId, Vec<ServiceRecord>>,
+) -> impl Iterator<Item = (&'a NodeEntry, &'a ServiceRecord)> + Clone {
+    let live = table.nodes.iter().filter(|node| is_live(node));
+    live.flat_map(|node| {
+        let records = lists.get(&node.record.id).into_iter().flatten();
+        records.map(move |record| (node, record))
+    })
+}
+
 fn validated(records: Vec<ServiceRecord>) -> Result<Vec<ServiceRecord>, Error> {
     if records.len() > INSTANCES_MAX {
         return Err(Error::TooMany("the node has too many services".into()));
@@ -242,9 +266,7 @@ fn matches(query: &ListServices, record: &ServiceRecord) -> bool {
         Some((key, value)) => record.labels.get(key).is_some_and(|v| v == value),
         None => record.labels.contains_key(label),
     };
-    query.name.as_ref().is_none_or(|name| *name == record.name)
-        && (!query.healthy || record.health == ServiceHealth::Healthy)
-        && query.label.iter().all(has_label)
+    (!query.healthy || record.health == ServiceHealth::Healthy) && query.label.iter().all(has_label)
 }
 
 fn instance(node: &NodeEntry, service: &ServiceRecord) -> Option<ServiceInstance> {

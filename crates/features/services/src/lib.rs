@@ -2,11 +2,13 @@
 //!
 //! Each node holds the leases of its own instances, and gossips only a version number that changes
 //! with them. Other nodes fetch the list over a peer connection when a client needs it, and keep it
-//! until the version changes. Renewing a lease causes no traffic between nodes.
+//! until the version changes. Renewing a lease causes no traffic between nodes while no list
+//! changes.
 
 pub mod api;
 mod catalogue;
 mod check;
+mod ownership;
 mod query;
 mod registry;
 #[cfg(test)]
@@ -25,6 +27,7 @@ pub const FEATURE: Feature = Feature {
 };
 
 fn start(cx: &Context) {
-    registry::start(cx);
-    query::start(cx);
+    let catalogue = Catalogue::new(cx);
+    registry::start(cx, &catalogue);
+    query::start(cx, &catalogue);
 }

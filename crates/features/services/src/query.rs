@@ -10,11 +10,10 @@ use peermon_api::{Caller, Error, Stream};
 use peermon_runtime::Context;
 use std::collections::BTreeMap;
 
-pub(crate) fn start(cx: &Context) {
-    let catalogue = Catalogue::new(cx);
-    cx.router.call(&catalogue, list);
-    cx.router.call(&catalogue, discover);
-    cx.router.subscribe(&catalogue, watch);
+pub(crate) fn start(cx: &Context, catalogue: &Catalogue) {
+    cx.router.call(catalogue, list);
+    cx.router.call(catalogue, discover);
+    cx.router.subscribe(catalogue, watch);
 }
 
 async fn list(catalogue: Catalogue, _: Caller, query: ListServices) -> Result<ServiceList, Error> {

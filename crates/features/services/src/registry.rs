@@ -1,8 +1,9 @@
 //! The leases of the instances on this node.
 
 use crate::api::{DeregisterService, RegisterService, ServiceHealth, ServiceRecord};
-use crate::catalogue::{FetchServices, address_of};
+use crate::catalogue::{Catalogue, FetchServices, address_of};
 use crate::check::Checker;
+use crate::ownership::Owners;
 use crate::validate::{self, INSTANCES_MAX, TEXT_BYTES_MAX, USER_INSTANCES_MAX};
 use parking_lot::Mutex;
 use peermon_api::{Caller, Error, JournalEvent, Role};
@@ -28,9 +29,10 @@ const STARTUP_CHECKS_MAX: u32 = 30;
 /// Holds the leases between a clean stop and the next start.
 const FILE: &str = "services.json";
 
-pub(crate) fn start(cx: &Context) {
+pub(crate) fn start(cx: &Context, catalogue: &Catalogue) {
     let registry = Arc::new(Registry {
         cx: cx.clone(),
+        catalogue: catalogue.clone(),
         leases: Mutex::default(),
         changed: Notify::new(),
         checker: Checker::default(),
@@ -52,6 +54,7 @@ pub(crate) fn start(cx: &Context) {
 
 struct Registry {
     cx: Context,
+    catalogue: Catalogue,
     leases: Mutex<BTreeMap<Key, Lease>>,
     /// Notified when the published records change.
     changed: Notify,
@@ -63,12 +66,19 @@ type Key = (String, u16);
 
 struct Lease {
     request: RegisterService,
-    owner: String,
+    owner: Owner,
     expires: Instant,
     /// The result of the daemon's latest check.
     checked: Option<Result<(), String>>,
     expiry: Option<Task>,
     checks: Option<Task>,
+}
+
+/// See the fields of [`ServiceRecord`].
+struct Owner {
+    name: String,
+    is_admin: bool,
+    since: Option<Timestamp>,
 }
 
 /// A task that is cancelled on drop.
@@ -78,6 +88,9 @@ struct Task(JoinHandle<()>);
 struct SavedLease {
     request: RegisterService,
     owner: String,
+    #[serde(default)]
+    by_admin: bool,
+    owned_since: Option<Timestamp>,
     expires: Timestamp,
 }
 
@@ -93,16 +106,25 @@ impl Registry {
                 "this node is listen-only or still starting, so it cannot publish services".into(),
             ));
         }
+        drop(table);
+
+        // An admin may have any name, and a renewal must not wait for other nodes.
+        let key = (request.name.clone(), request.port);
+        let is_new = !self.leases.lock().contains_key(&key);
+        if is_new && caller.role < Role::Admin {
+            self.catalogue.load().await;
+        }
 
         let owner = caller.principal.to_string();
-        let key = (request.name.clone(), request.port);
         let owned = {
             let leases = self.leases.lock();
             if let Some(lease) = leases.get(&key) {
                 lease.authorise(&caller)?;
             }
             let others = leases.iter().filter(|(other, _)| **other != key);
-            others.filter(|(_, lease)| lease.owner == owner).count()
+            others
+                .filter(|(_, lease)| lease.owner.name == owner)
+                .count()
         };
         if caller.role < Role::Admin && owned >= USER_INSTANCES_MAX {
             return Err(Error::TooMany(format!(
@@ -111,7 +133,37 @@ impl Registry {
         }
 
         let ttl = validate::duration("TTL", request.ttl_seconds.unwrap_or(DEFAULT_TTL_SECONDS))?;
+        let owner = self.claim(&caller, &request.name)?;
         self.insert(request, owner, ttl)
+    }
+
+    /// Returns the caller as the owner of a service's name, unless that belongs to another.
+    fn claim(&self, caller: &Caller, service: &str) -> Result<Owner, Error> {
+        let name = caller.principal.to_string();
+        let is_admin = caller.role == Role::Admin;
+        let mut records = match is_admin {
+            true => Vec::new(),
+            false => self.catalogue.elsewhere(service),
+        };
+        let leases = self.leases.lock();
+        let local = leases.values().filter(|l| l.request.name == service);
+        records.extend(local.map(Lease::record));
+
+        let since = match Owners::new(&records).get(service) {
+            Some(first) if first.owner == name => first.owned_since,
+            Some(first) if !is_admin => {
+                return Err(Error::Conflict(format!(
+                    "the service {service} belongs to {}; choose another name",
+                    first.owner
+                )));
+            }
+            _ => None,
+        };
+        Ok(Owner {
+            name,
+            is_admin,
+            since: Some(since.unwrap_or_else(now)),
+        })
     }
 
     async fn deregister(
@@ -145,7 +197,7 @@ impl Registry {
     fn insert(
         self: &Arc<Self>,
         request: RegisterService,
-        owner: String,
+        owner: Owner,
         ttl: Duration,
     ) -> Result<ServiceRecord, Error> {
         let key = (request.name.clone(), request.port);
@@ -283,7 +335,12 @@ impl Registry {
             let ttl = validate::duration("TTL", ttl).map_err(io::Error::other)?;
             let remaining = saved.expires.since(now()).min(ttl);
             if !remaining.is_zero() {
-                self.insert(saved.request, saved.owner, remaining)
+                let owner = Owner {
+                    name: saved.owner,
+                    is_admin: saved.by_admin,
+                    since: saved.owned_since,
+                };
+                self.insert(saved.request, owner, remaining)
                     .map_err(io::Error::other)?;
             }
         }
@@ -317,26 +374,30 @@ impl Lease {
             port: self.request.port,
             labels: self.request.labels.clone(),
             api_url: self.request.api_url.clone(),
-            owner: self.owner.clone(),
+            owner: self.owner.name.clone(),
+            by_admin: self.owner.is_admin,
+            owned_since: self.owner.since,
             health,
             problem,
         }
     }
 
     fn authorise(&self, caller: &Caller) -> Result<(), Error> {
-        if caller.role == Role::Admin || caller.principal.to_string() == self.owner {
+        if caller.role == Role::Admin || caller.principal.to_string() == self.owner.name {
             return Ok(());
         }
         Err(Error::Conflict(format!(
             "{} on port {} belongs to {}; ask that user or an administrator to deregister it",
-            self.request.name, self.request.port, self.owner
+            self.request.name, self.request.port, self.owner.name
         )))
     }
 
     fn to_saved(&self) -> SavedLease {
         SavedLease {
             request: self.request.clone(),
-            owner: self.owner.clone(),
+            owner: self.owner.name.clone(),
+            by_admin: self.owner.is_admin,
+            owned_since: self.owner.since,
             expires: now() + self.expires.duration_since(Instant::now()),
         }
     }

@@ -123,7 +123,11 @@ async fn users_have_a_quota_and_own_their_instances() -> Result<(), Error> {
     let result = cx.call_as(user("ada"), &web(99)).await;
     assert!(matches!(result, Err(Error::TooMany(_))), "{result:?}");
     cx.call_as(user("ada"), &web(1)).await?;
-    cx.call_as(user("bob"), &web(99)).await?;
+    let other = RegisterService {
+        name: "db".into(),
+        ..web(99)
+    };
+    cx.call_as(user("bob"), &other).await?;
 
     let remove = DeregisterService {
         name: "web".into(),
@@ -132,6 +136,62 @@ async fn users_have_a_quota_and_own_their_instances() -> Result<(), Error> {
     assert!(cx.call_as(user("bob"), &web(1)).await.is_err());
     assert!(cx.call_as(user("bob"), &remove).await.is_err());
     assert_eq!(cx.call(&remove).await?.owner, "ada");
+    Ok(())
+}
+
+#[tokio::test]
+async fn name_belongs_to_its_first_owner_on_every_node() -> Result<(), Error> {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    cluster.node(0).call_as(user("ada"), &web(80)).await?;
+    cluster.stop(0).await;
+    cluster.restart(0);
+    wait_until_listed(&cluster.node(1), "n0 healthy").await;
+
+    for index in 0..2 {
+        let cx = cluster.node(index);
+        let error = cx.call_as(user("bob"), &web(81)).await.expect_err("ada's");
+        assert!(error.to_string().contains("belongs to ada"), "{error}");
+    }
+    cluster.node(1).call_as(user("ada"), &web(80)).await?;
+    wait_until_listed(&cluster.node(0), "n0 healthy, n1 healthy").await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn name_that_was_taken_twice_stays_with_the_first() -> Result<(), Error> {
+    let cluster = Cluster::new(3, &[FEATURE]);
+    cluster.node(0).call_as(user("zoe"), &web(80)).await?;
+    cluster.stop(0).await;
+    let later = cluster.node(1);
+    later.call_as(user("bob"), &web(80)).await?;
+    cluster.restart(0);
+
+    wait_until_listed(&cluster.node(2), "n0 healthy").await;
+    eventually("the refusal of a renewal", async || {
+        later.call_as(user("bob"), &web(80)).await.err()
+    })
+    .await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn admins_share_a_name_and_take_it_from_a_user() -> Result<(), Error> {
+    let cluster = Cluster::new(3, &[FEATURE]);
+    cluster.node(0).call_as(user("ada"), &web(80)).await?;
+    let mut events = cluster.node(0).subscribe(&WatchServices::default()).await?;
+    assert_eq!(next(&mut events).await, "Added n0 ");
+
+    for (index, name) in [(1, "root"), (2, "deployer")] {
+        let admin = Caller {
+            role: Role::Admin,
+            ..user(name)
+        };
+        cluster.node(index).call_as(admin, &web(80)).await?;
+    }
+    wait_until_listed(&cluster.node(0), "n1 healthy, n2 healthy").await;
+    while next(&mut events).await != "Removed n0 its name belongs to another owner" {}
+    let renewal = cluster.node(0).call_as(user("ada"), &web(80)).await;
+    assert!(matches!(renewal, Err(Error::Conflict(_))), "{renewal:?}");
     Ok(())
 }
 
