@@ -7,6 +7,7 @@ mod claiming;
 mod cli;
 mod commands;
 mod connect;
+mod csv;
 #[cfg(feature = "dns")]
 mod dns_server;
 mod each_node;

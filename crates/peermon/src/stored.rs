@@ -66,12 +66,3 @@ pub(crate) fn print_notes(
     }
     Ok(())
 }
-
-/// Prints one CSV record (RFC 4180).
-pub(crate) fn print_csv(fields: &[String], output: &mut Output<'_>) -> Result<(), Failure> {
-    let quoted = fields.iter().map(|field| match sanitise(field) {
-        text if text.contains([',', '"']) => format!("\"{}\"", text.replace('"', "\"\"")),
-        text => text,
-    });
-    output.line(&quoted.collect::<Vec<_>>().join(","))
-}

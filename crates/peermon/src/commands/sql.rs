@@ -1,7 +1,8 @@
 use crate::Failure;
+use crate::csv::print_csv;
 use crate::duration::parse_seconds;
 use crate::output::{Output, sanitise};
-use crate::stored::{ScopeArgs, print_csv, require_answers, warn_unanswered};
+use crate::stored::{ScopeArgs, require_answers, warn_unanswered};
 use owo_colors::Style;
 use peermon_api::ConnectionExt;
 use peermon_client::Client;

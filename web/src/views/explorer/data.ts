@@ -2,6 +2,7 @@
 
 import type { History, Series } from "../../components/history/api";
 import type { Frame, Line, Values } from "../../components/panels/types";
+import { csvField } from "../../csv";
 import { download } from "../../dom";
 import { labelText, shortName } from "../../series";
 import { toNumber } from "../../units";
@@ -86,9 +87,8 @@ export function groupByUnit(series: Series[]): [string, Series[]][] {
 
 /** Saves series with the same columns as `peermon history --csv`. */
 export function downloadCsv(series: Series[]): void {
-  const quote = (text: string) => (/[",\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text);
   const rows = series.flatMap(({ node, metric, labels, points }) => {
-    const name = [node, metric, JSON.stringify(labels)].map(quote).join(",");
+    const name = [node, metric, JSON.stringify(labels)].map(csvField).join(",");
     return points.map(([time, value]) => `${time},${name},${value}\n`);
   });
   download("peermon-history.csv", `time,node,metric,labels,value\n${rows.join("")}`);
