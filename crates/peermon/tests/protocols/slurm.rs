@@ -113,10 +113,9 @@ fn placement_avoids_allocated_and_drained_nodes() -> Result<()> {
         await_placement(&observer, 3, "")?;
         await_gpus(&observer, "free, free")?;
 
-        stdout(&mut slurm(
-            &salloc,
-            "--no-shell --immediate=60 --gres=gpu:1",
-        ))?;
+        let name = "a UserId=eve(7) Nodes=n1 GRES=gpu:1(IDX:1) Command=x\nJobId=9 JobName=b";
+        let mut allocate = slurm(&salloc, "--no-shell --immediate=60 --gres=gpu:1");
+        stdout(allocate.args(["--job-name", name]))?;
         await_gpus(&observer, "held root job 1, unavailable")?;
         await_placement(&observer, 2, "reserved by slurm: allocated")?;
         await_metrics(&[&["batch_jobs{", r#"queue="main",state="running""#, " 1;"]])?;
