@@ -3,9 +3,10 @@
 //! The limits are those of PID 1's cgroup and its ancestors. The daemon's own cgroup is irrelevant:
 //! a limit on its service does not apply to other programs on the node.
 
-use crate::limits::CONTAINER_LIMITS_INTERVAL;
+use crate::limits::{CONTAINER_LIMITS_INTERVAL, FILE_BYTES_MAX};
 use peermon_host::Root;
-use peermon_host::file::read_trimmed;
+use peermon_host::file::{read_bounded, read_trimmed};
+use peermon_host::text::split_fields;
 use peermon_model::Instant;
 use std::path::{Path, PathBuf};
 
@@ -240,4 +241,15 @@ fn read_number(path: &Path) -> Option<u64> {
 fn stat_value(stat: &str, key: &str) -> Option<u64> {
     stat.lines()
         .find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok())
+}
+
+/// Returns whether LXCFS replaces files in `/proc`. Its other files then describe the host.
+pub(crate) fn is_lxc_guest(root: &Root) -> bool {
+    let mounts = read_bounded(&root.path("proc/mounts"), FILE_BYTES_MAX);
+    let mounts = mounts.ok().flatten().unwrap_or_default();
+    mounts.split(|b| *b == b'\n').any(|line| {
+        let mut fields = split_fields(line).skip(1);
+        // The packaged unit mounts this file on every machine, in case it is LXCFS's.
+        fields.next() == Some(b"/proc/meminfo") && fields.next() != Some(b"proc")
+    })
 }

@@ -556,6 +556,13 @@ fn zfs_arc_counts_as_available_memory() {
     let arcstats = "13 1 0x01 147 39984 7 9\nname                            type data\nc_min                           4    1000\nsize                            4    5000\n";
     fs::write(dir.path().join("proc/spl/kstat/zfs/arcstats"), arcstats).unwrap();
     assert_eq!(available() - before, 4000.0);
+
+    // The packaged unit mounts the file over itself. Under LXCFS, the cache is the host's.
+    for (kind, expected) in [("proc", 4000.0), ("fuse.lxcfs", 0.0)] {
+        let mount = format!("none /proc/meminfo {kind} ro 0 0\n");
+        fs::write(dir.path().join("proc/mounts"), mount).unwrap();
+        assert_eq!(available() - before, expected, "{kind}");
+    }
 }
 
 #[test]

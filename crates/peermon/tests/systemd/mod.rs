@@ -238,6 +238,32 @@ fn unit_protects_its_configuration_also_after_an_upgrade() -> Result<()> {
 
 #[test]
 #[ignore = "system: needs root and systemd"]
+fn unit_sees_the_figures_of_an_lxc_guest() -> Result<()> {
+    if !Testbed::available_or_skip() || require_program("systemd-sysusers", "systemd").is_none() {
+        return Ok(());
+    }
+    let directory = TestDir::new()?;
+    let container = Container::new(&directory)?;
+
+    // LXCFS mounts its files like this.
+    container.shell(
+        r"mkdir /run/guest
+        cd /run/guest
+        sed -E 's/^(MemTotal:).*/\1 2097152 kB/' /proc/meminfo > meminfo
+        sed '/^$/q' /proc/cpuinfo > cpuinfo
+        grep -v '^cpu[1-9]' /proc/stat > stat
+        echo '7.00 7.00 7.00 1/9 9' > loadavg
+        for file in *; do mount --bind $file /proc/$file; done
+        systemctl restart peermon",
+    )?;
+    for condition in ["mem.total == 2GiB", "cpu.threads == 1", "load.1 > 6"] {
+        container.wait_for_output(&["peermon", "nodes", "--where", condition], "alive")?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "system: needs root and systemd"]
 fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
     if !Testbed::available_or_skip() || require_program("systemd-sysusers", "systemd").is_none() {
         return Ok(());

@@ -1,14 +1,13 @@
 //! Memory, swap and paging statistics, from `/proc/meminfo` and `/proc/vmstat`.
 
 use super::{Collector, Round, Setup};
-use crate::container::{CachedLimits, MemoryLimit};
+use crate::container::{CachedLimits, MemoryLimit, is_lxc_guest};
 use crate::error::FirstError;
-use crate::limits::FILE_BYTES_MAX;
 use crate::metrics::{by_name_suffix, metrics, push, push_opt, vital};
 use crate::oom::NodeKills;
 use crate::rate::{RateTracker, per_second};
 use peermon_host::CollectError;
-use peermon_host::file::{PolledFile, read_bounded};
+use peermon_host::file::PolledFile;
 use peermon_host::text::{parse_u64, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count};
 use peermon_model::{Instant, Metric, Sample};
@@ -145,13 +144,7 @@ struct Memory {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    let mounts = read_bounded(&setup.root.path("proc/mounts"), FILE_BYTES_MAX)
-        .ok()
-        .flatten()
-        .unwrap_or_default();
-    let is_container = mounts
-        .split(|b| *b == b'\n')
-        .any(|line| split_fields(line).nth(1) == Some(b"/proc/meminfo"));
+    let is_container = is_lxc_guest(&setup.root);
     Box::new(Memory {
         meminfo: setup.polled_file("proc/meminfo"),
         vmstat: setup.polled_file("proc/vmstat"),
