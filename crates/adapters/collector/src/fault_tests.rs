@@ -1,6 +1,6 @@
 //! Runs the collectors that find faults on an imitated machine.
 
-use crate::collect::{Collector, Round, Setup, edac, inventory, kernel_log, links, smart};
+use crate::collect::{Collector, Round, Setup, edac, inventory, kernel_log, links, smart, zfs};
 use peermon_faults::drive_health::Health;
 use peermon_faults::helper::{self, Recent};
 use peermon_faults::record::Record;
@@ -89,6 +89,7 @@ impl Machine {
             inventory::make,
             links::make,
             edac::make,
+            zfs::make,
         ];
         self.collectors = makers.iter().map(|make| make(&self.setup)).collect();
     }
@@ -305,6 +306,42 @@ fn only_an_unrestricted_log_gives_public_events() {
             peermon_api::kernel_log::hide_in_event(&mut event);
             assert_eq!(event.contains(NVME_RESET), is_public, "{event:?}");
         }
+    }
+}
+
+#[test]
+fn zfs_pool_is_a_fault_until_it_is_online_again() {
+    let mut machine = Machine::new();
+    machine.write("proc/spl/kstat/zfs/arcstats", "");
+    machine.write("proc/spl/kstat/zfs/rpool/state", "ONLINE\n");
+    for (state, expected) in [
+        ("ONLINE\n", &NONE[..]),
+        ("DEGRADED\n", &["degraded tank"]),
+        ("TRANSITIONING\n", &["degraded tank"]),
+        ("FAULTED\n", &["faulted tank"]),
+        ("SUSPENDED\n", &["faulted tank"]),
+        ("ONLINE\n", &NONE),
+        ("UNAVAIL\n", &["faulted tank"]),
+    ] {
+        machine.write("proc/spl/kstat/zfs/tank/state", state);
+        assert_eq!(machine.run(1), expected, "{state}");
+    }
+
+    machine.remove("proc/spl/kstat/zfs/tank");
+    assert_eq!(machine.run(2), NONE, "the pool was exported");
+}
+
+#[test]
+fn zfs_pool_of_the_host_is_no_fault_of_an_lxc_guest() {
+    for (mount, expected) in [
+        ("lxcfs /proc/meminfo fuse.lxcfs rw 0 0\n", &NONE[..]),
+        ("proc /proc/meminfo proc ro 0 0\n", &["degraded tank"]),
+    ] {
+        let mut machine = Machine::new();
+        machine.write("proc/mounts", mount);
+        machine.write("proc/spl/kstat/zfs/tank/state", "DEGRADED\n");
+        machine.restart();
+        assert_eq!(machine.run(1), expected, "{mount}");
     }
 }
 

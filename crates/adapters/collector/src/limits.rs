@@ -87,9 +87,9 @@ pub const DISK_SATURATED: f64 = 0.8;
 pub const JOBS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval for NUMA statistics.
 pub const NUMA_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval for software RAID status.
+/// Interval for the status of software RAID and ZFS pools.
 pub const RAID_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of RAID arrays reported.
+/// Maximum number of RAID arrays reported, and of ZFS pools.
 pub const RAID_ARRAYS_MAX: usize = 64;
 /// Interval for InfiniBand ports. Some adapters query their firmware for each counter.
 pub const INFINIBAND_INTERVAL: Duration = Duration::from_secs(5);

@@ -127,6 +127,11 @@ kinds! {
         "Power-cycle the node. If the fault returns, replace the drive.";
     DRIVE_MISSING = "drive" "missing", Degraded, Clears::WhenGone, FIND_DEVICE;
 
+    ZFS_DEGRADED = "zfs" "degraded", Degraded, Clears::WhenGone,
+        "Find the failed drive with `zpool status -x`, and replace it.";
+    ZFS_FAULTED = "zfs" "faulted", Degraded, Clears::WhenGone,
+        "Find the failed drives with `zpool status -x`. Reconnect them, and run `zpool clear`.";
+
     MEMORY_ECC = "memory" "ecc", Avoid, Clears::WhenGone, FIND_MODULE;
     MEMORY_UNCORRECTABLE = "memory" "uncorrectable", Avoid, Clears::AtReboot, FIND_MODULE;
     MEMORY_CORRECTED = "memory" "corrected", Record, HOUR,

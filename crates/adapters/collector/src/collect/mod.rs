@@ -316,6 +316,7 @@ collectors! {
     perf,
     numa.with_interval(limits::NUMA_INTERVAL),
     raid.fault_detector().with_interval(limits::RAID_INTERVAL),
+    zfs.fault_detector().with_interval(limits::RAID_INTERVAL),
     net.published().with_summary(),
     bonding.fault_detector().with_interval(limits::KERNEL_TABLES_INTERVAL),
     rings.with_interval(limits::RINGS_INTERVAL),
