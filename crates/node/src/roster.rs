@@ -63,7 +63,7 @@ pub struct Roster {
 #[derive(PartialEq, Eq, Debug)]
 struct Outline {
     generation: u64,
-    /// The position and state of each node that is gone.
+    /// The position and state of each node that is gone, or in a silent zone.
     gone: Vec<(usize, MemberState)>,
     /// The other zones, if gossip only summarises them.
     summarised: Option<Vec<ZoneName>>,
@@ -72,7 +72,7 @@ struct Outline {
 #[derive(Debug)]
 struct Member {
     signed: Arc<SignedRecord>,
-    /// Whether the node was down or had left at `seen_at`, and for how long.
+    /// Whether the node was down, had left or was in a silent zone at `seen_at`, and for how long.
     gone_for: Option<Duration>,
     seen_at: Instant,
     /// Whether gossip listed it in the last snapshot.
@@ -254,10 +254,9 @@ impl Roster {
             let Some(signed) = node.engine().signed_record_of(&id) else {
                 continue;
             };
-            let is_gone = entry.state.is_gone();
             let member = Member {
                 signed: Arc::clone(signed),
-                gone_for: is_gone.then_some(entry.in_state),
+                gone_for: (!entry.state.is_live()).then_some(entry.in_state),
                 seen_at: now,
                 is_listed: true,
                 is_recorded: self.settings.recorded.contains_key(&id),
@@ -417,7 +416,7 @@ impl Outline {
         let summarised = || others.map(|zone| zone.name.clone()).collect();
         Outline {
             generation: snapshot.generation,
-            gone: states.filter(|(_, state)| state.is_gone()).collect(),
+            gone: states.filter(|(_, state)| !state.is_live()).collect(),
             summarised: node.engine().is_partial().then(summarised),
         }
     }
@@ -678,6 +677,28 @@ mod tests {
 
         list(&mut roster, &node(1, "a"), 503);
         assert_eq!(roster.absent()[0].in_state, Duration::from_secs(3));
+    }
+
+    #[test]
+    fn downtime_in_a_silent_zone_outlasts_a_restart() {
+        let mut local = node(1, "a");
+        introduce(&mut local, &node(2, "b"));
+        let mut roster = Roster::new(START);
+        list(&mut roster, &local, 0);
+
+        let mut snapshot = local.snapshot(START + Duration::from_secs(100));
+        for peer in &mut snapshot.nodes {
+            if peer.record.id != local.id() {
+                peer.state = MemberState::Stale;
+                peer.in_state = Duration::ZERO;
+            }
+        }
+        roster.apply(&local, &mut snapshot);
+        let saved = roster.encode(START + Duration::from_secs(700));
+
+        let mut roster = Roster::decode(START, &saved).expect("it round-trips");
+        list(&mut roster, &node(1, "a"), 3);
+        assert_eq!(roster.absent()[0].in_state, Duration::from_secs(603));
     }
 
     #[test]

@@ -33,6 +33,8 @@ struct Zone {
     newest: Version,
     last_heard: Instant,
     stale: bool,
+    /// When the zone last became stale or recovered.
+    changed_at: Option<Instant>,
     /// The zone's latest summary and its version.
     summary: Option<(Version, ZoneSummary)>,
     /// Time of the next reconnection attempt while the zone is stale.
@@ -89,6 +91,7 @@ impl Zone {
             newest: Version::NONE,
             last_heard: now,
             stale: false,
+            changed_at: None,
             summary: None,
             reconnect_at: now,
             rows: 0,
@@ -236,6 +239,11 @@ impl Zones {
 
     pub(crate) fn is_stale(&self, zone_id: ZoneIndex) -> bool {
         self.list[usize::from(zone_id)].stale
+    }
+
+    /// Returns when the zone last became stale or recovered.
+    pub(crate) fn changed_at(&self, zone_id: ZoneIndex) -> Option<Instant> {
+        self.list[usize::from(zone_id)].changed_at
     }
 
     /// Returns whether the zone is remote, has live members and is not stale.
@@ -406,6 +414,7 @@ impl Zones {
         }
         let recovered = fresh && std::mem::take(&mut zone.stale);
         if recovered {
+            zone.changed_at = Some(now);
             zone.rows = 0;
             // The zone may just be slower than estimated, and would otherwise become stale again.
             zone.waves_per_row = (zone.waves_per_row * 2).min(consts::THINNING_MAX);
@@ -438,6 +447,7 @@ impl Zones {
         let became_stale = zone.up > 0 && !zone.stale && is_silent;
         if became_stale {
             zone.stale = true;
+            zone.changed_at = Some(now);
             zone.reconnect_at = now;
         }
         became_stale

@@ -198,6 +198,27 @@ fn joining_node_learns_downtime_of_members() {
 }
 
 #[test]
+fn time_in_state_starts_again_when_a_zone_falls_silent_and_returns() {
+    let mut cluster = TestCluster::new(&["a", "a", "b"]);
+    let remote = cluster.engine(2).record().id;
+    let check = |cluster: &TestCluster, state, most| {
+        let snapshot = cluster.snapshot(0);
+        let node = snapshot.node(&remote).expect("a known member");
+        assert_eq!(node.state, state);
+        assert!((secs(1)..most).contains(&node.in_state), "{node:?}");
+    };
+    cluster.run(secs(60));
+
+    let silent = cluster.engines[2].take();
+    cluster.run(secs(30));
+    check(&cluster, MemberState::Stale, secs(30));
+
+    cluster.engines[2] = silent;
+    cluster.run(secs(15));
+    check(&cluster, MemberState::Alive, secs(15));
+}
+
+#[test]
 fn returning_zone_is_not_stale() {
     let mut cluster = TestCluster::new(&["a", "a", "b"]);
     let now = cluster.now;

@@ -114,7 +114,7 @@ impl Engine {
             node.vitals = (*member.codes()).into();
             node.previous = member.previous();
             node.age = (member.version() != Version::NONE).then(|| member.version().age(clock));
-            node.in_state = member.time_in_state(now);
+            node.in_state = self.time_in_visible_state(member, now);
             node.hidden = !member.is_up() && node.in_state > self.cx.config.hide_after;
             node.avoided = None;
         }
@@ -140,6 +140,15 @@ impl Engine {
                 MemberState::Stale
             }
             state => state,
+        }
+    }
+
+    /// The visible state of a member that is up also changes with that of its zone.
+    fn time_in_visible_state(&self, member: &Member, now: Instant) -> Duration {
+        let own = member.time_in_state(now);
+        match self.cx.zones.changed_at(member.zone()) {
+            Some(changed_at) if member.is_up() => own.min(now - changed_at),
+            _ => own,
         }
     }
 
