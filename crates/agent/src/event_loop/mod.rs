@@ -15,6 +15,7 @@ mod faults;
 mod gpus;
 mod http_probe;
 mod identity;
+mod idle_gpus;
 mod inputs;
 mod member_log;
 mod network;
@@ -71,6 +72,7 @@ pub(crate) struct EventLoop {
     clone_check: clone_check::CloneCheck,
     notices: notices::Notices,
     store: store::Store,
+    idle_gpus: idle_gpus::IdleGpus,
     inputs: inputs::Inputs,
     network: Network,
     seeds: Seeds,
@@ -119,6 +121,7 @@ impl EventLoop {
         self.publisher.publish(now, &self.node);
         let roster = self.publisher.roster().encode(now);
         self.store_roster(roster);
+        self.idle_gpus.stop(now, &self.shared, &mut self.store);
         self.publisher.flush_log();
         tracing::info!("stopped");
     }
@@ -430,6 +433,7 @@ impl EventLoop {
         }
         self.seeds.tick(now, &self.node, &mut self.store);
         self.store.tick(now);
+        self.idle_gpus.tick(now, &self.shared, &mut self.store);
         self.tick_clone_check(now);
         if let Some(roster) = self.publisher.roster().poll_save(now) {
             self.store_roster(roster);

@@ -4,6 +4,7 @@ use super::clone_check::CloneCheck;
 use super::collectors::Collectors;
 use super::facts::HostFacts;
 use super::identity::Identity;
+use super::idle_gpus::IdleGpus;
 use super::inputs::Inputs;
 use super::network::Network;
 use super::notices::Notices;
@@ -123,6 +124,7 @@ pub(crate) fn start(
     let mut roster = load_roster(&state, cluster.policy().cluster);
     roster.handle_members(&cluster.policy().members);
     let clone_check = CloneCheck::new(state.own_addresses(), has_moved);
+    let idle_gpus = IdleGpus::restore(clock::now(), &config, &state, &shared);
     let mut store = Store::start(state, shared.sender.clone())
         .map_err(system_error("start the state thread"))?;
     if let Some(error) = &stored.error {
@@ -151,6 +153,7 @@ pub(crate) fn start(
         facts,
         probes: SelfProbes::start(&config, shared.sender.clone(), now),
         http_prober: Default::default(),
+        idle_gpus,
         publisher: Publisher::new(&shared, config.engine.period, roster, now),
         systemd: SystemdNotifier::new(config.owns_process),
         reloader: Reloader::new(config, &shared),

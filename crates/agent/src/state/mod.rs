@@ -11,6 +11,7 @@
 //! | `incarnation` | The last incarnation number |
 //! | `peers` | Member addresses to try at the next start |
 //! | `faults` | Hardware faults, and the devices that the machine is expected to have |
+//! | `idle-gpus` | Since when GPUs have been held but idle |
 //! | `roster` | The last record of each member, which is shown while it is down |
 //! | `addresses` | The node's own addresses, at which a copy of the directory finds the original |
 //! | `machine` | The machine that the directory is on, by which a copy knows that it is one |
@@ -59,6 +60,7 @@ const INVITATION: &str = "invitation";
 const PEERS: &str = "peers";
 const ROSTER: &str = "roster";
 pub(crate) const FAULTS: &str = "faults";
+const IDLE_GPUS: &str = "idle-gpus";
 const ADDRESSES: &str = "addresses";
 
 /// An exclusively locked state directory. Its methods block on disk I/O.
@@ -343,6 +345,15 @@ impl StateDir {
     pub(crate) fn store_roster(&self, cluster: NodeId, roster: &[u8]) -> Result<(), StateError> {
         self.restore()?;
         file::write_bytes(&self.dir.join(ROSTER), &[&cluster.0, roster].concat())
+    }
+
+    pub(crate) fn idle_gpus(&self) -> Result<Option<Vec<u8>>, StateError> {
+        file::read_secret_bytes(&self.dir.join(IDLE_GPUS))
+    }
+
+    pub(crate) fn store_idle_gpus(&self, bytes: &[u8]) -> Result<(), StateError> {
+        self.restore()?;
+        file::write_bytes(&self.dir.join(IDLE_GPUS), bytes)
     }
 
     fn read_addresses(&self, name: &'static str) -> Vec<SocketAddr> {

@@ -3,13 +3,16 @@
 //! A claim only counts GPUs. The node chooses the devices, so no two ever get the same one, whatever
 //! their makers knew. The jobs feature grants GPUs to jobs, and the pool shows those as held.
 
+mod idle;
 mod measured;
 #[cfg(test)]
 mod tests;
 
+pub use idle::IdleGpu;
 pub use measured::GPUS_MAX;
 pub use peermon_placement::GpuRequirement;
 
+use idle::Earlier;
 use peermon_api::gpus::{
     self as metrics, AssignedGpu, GpuAllocation, GpuHolder, GpuState, GpuStatus, HeldThrough,
 };
@@ -28,7 +31,7 @@ const BUSY_MIN: f64 = 0.05;
 /// The fraction of its memory that a free GPU may have in use. Drivers and displays take some.
 const MEMORY_TOLERANCE: f64 = 0.1;
 /// A held GPU counts as idle in totals after this long, which leaves out a job's short pauses.
-const IDLE_AFTER: Duration = Duration::from_secs(30);
+pub const IDLE_AFTER: Duration = Duration::from_secs(30);
 /// A GPU's state is unknown this long after the last round that had it.
 const READING_TTL: Duration = Duration::from_secs(10);
 /// A GPU is forgotten this long after that round, as when its collector has been turned off.
@@ -85,6 +88,7 @@ pub struct GpuPool {
     allocations: Option<Allocations>,
     /// Why the node takes no jobs.
     obstacle: Option<String>,
+    earlier: Earlier,
 }
 
 #[derive(Debug)]
@@ -140,9 +144,30 @@ impl GpuPool {
             };
             let users = users(&gpu);
             let continued = device.idle.take().filter(|(_, before)| *before == users);
-            device.idle = (gpu.state == GpuState::Held).then(|| continued.unwrap_or((now, users)));
+            let resumed = self.earlier.resume(&gpu, &users);
+            let since = resumed.or(continued.map(|(since, _)| since));
+            device.idle = (gpu.state == GpuState::Held).then_some((since.unwrap_or(now), users));
         }
         push_samples(&self.list(now), &mut round.list);
+    }
+
+    /// Returns the GPUs that have been held but idle for at least `least`.
+    pub fn idle(&self, now: Instant, least: Duration) -> Vec<IdleGpu> {
+        let idle = self.devices.values().filter_map(|device| {
+            let (since, users) = device.idle.as_ref()?;
+            (now - *since >= least).then(|| IdleGpu {
+                device: device.measured.visible_as.clone(),
+                since: since.as_micros(),
+                users: users.clone(),
+                is_reserved: !self.reservations(&device.measured).is_empty(),
+            })
+        });
+        self.earlier.gpus().iter().cloned().chain(idle).collect()
+    }
+
+    /// Continues the times that [`GpuPool::idle`] returned just before the daemon restarted.
+    pub fn restore_idle(&mut self, now: Instant, gpus: Vec<IdleGpu>) {
+        self.earlier = Earlier::new(now, gpus);
     }
 
     /// Ends what has expired or has a revoked author, and sets why the node takes no jobs.
@@ -160,6 +185,7 @@ impl GpuPool {
         self.devices
             .retain(|_, device| now - device.measured_at < FORGET_AFTER);
         self.ended_jobs.retain(|_, at| now - *at < READING_TTL);
+        self.earlier.handle_tick(now);
         self.obstacle = obstacle;
     }
 

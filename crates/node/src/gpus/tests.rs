@@ -142,3 +142,45 @@ fn idle_time_counts_until_the_gpu_works_or_the_claim_expires() {
     assert_eq!(step(43, 0.0), [0.0, 1.0, 0.0].map(Some));
     assert_eq!(step(60, 0.0), [Some(0.0), None, None]);
 }
+
+#[test]
+fn idle_time_outlasts_a_restart_unless_the_gpu_was_used_or_freed() {
+    const FILLED: (Option<f64>, f64) = (Some(0.0), 40.0);
+    let idle_after = |readings: &[(Option<f64>, f64)]| {
+        let mut before = GpuPool::default();
+        before.handle_samples(at(0), &mut round(&[FILLED]));
+        let mut pool = GpuPool::default();
+        pool.restore_idle(at(1200), before.idle(at(1190), IDLE_AFTER));
+        for reading in readings {
+            pool.handle_samples(at(1201), &mut round(&[*reading]));
+        }
+        pool.list(at(1201))[0].idle_seconds
+    };
+
+    assert_eq!(idle_after(&[FILLED]), Some(1201.0));
+    assert_eq!(idle_after(&[(None, 40.0), FILLED]), Some(1201.0));
+    assert_eq!(idle_after(&[(Some(0.9), 40.0), FILLED]), Some(0.0));
+    assert_eq!(idle_after(&[IDLE, FILLED]), Some(0.0));
+}
+
+#[test]
+fn idle_time_continues_when_the_same_user_soon_renews_a_claim() {
+    for (owner, second, expected) in [("ada", 50, 50.0), ("bob", 50, 0.0), ("ada", 200, 0.0)] {
+        let mut before = idle_pool(1);
+        assign(&mut before, &request(1, 1));
+        before.handle_samples(at(0), &mut round(&[IDLE]));
+
+        let mut pool = GpuPool::default();
+        pool.restore_idle(at(40), before.idle(at(35), IDLE_AFTER));
+        let now = at(second);
+        pool.handle_tick(now, &BTreeSet::new(), None);
+        pool.handle_samples(now, &mut round(&[IDLE]));
+        let claim = AssignGpus {
+            owner: owner.into(),
+            ..request(1, 1)
+        };
+        pool.assign(now, PEER, &claim).expect("it is free");
+        pool.handle_samples(now, &mut round(&[IDLE]));
+        assert_eq!(pool.list(now)[0].idle_seconds, Some(expected), "{owner}");
+    }
+}

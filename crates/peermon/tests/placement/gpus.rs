@@ -6,7 +6,7 @@ use super::{SSH, TIMEOUT, installed};
 use anyhow::{Result, ensure};
 use peermon_api::gpus::{GpuStatus, ListGpus};
 use peermon_api::{BestQuery, ConnectionExt, ListAlerts};
-use peermon_testbed::{Cluster, Family, wait_for};
+use peermon_testbed::{Cluster, Daemon, DaemonSpec, Family, TestDir, eventually, wait_for};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -216,4 +216,37 @@ fn busy_lost_and_faulty_gpus_are_not_offered() {
         await_offers(cluster, 1, &["node-2"])?;
         await_states(cluster, "busy lost held faulty busy lost unknown free")
     });
+}
+
+#[test]
+fn idle_time_of_a_gpu_outlasts_a_restart() -> Result<()> {
+    const TRACE: &str = r#"peermon-trace 1
+sample peermon_gpu_info{gpu="0"} 1 0
+sample peermon_gpu_device_busy_ratio{gpu="0"} 0 0
+sample peermon_gpu_device_mem_used_bytes{gpu="0"} 4e9 0
+sample peermon_gpu_device_mem_total_bytes{gpu="0"} 8e9 0
+vitals load.1
+0
+"#;
+    let directory = TestDir::new()?;
+    let trace = directory.path().join("gpu.trace");
+    fs::write(&trace, TRACE)?;
+    let config = format!("sample_source = 'replay:{}'", trace.display());
+    let spec = DaemonSpec::standalone("node")?.without_probes();
+    let mut daemon = Daemon::start(BINARY.as_ref(), None, &directory, spec.with_config(&config))?;
+    let await_idle = |daemon: &Daemon, least: f64| {
+        eventually("an idle GPU", || {
+            let gpus = daemon.client().call(&ListGpus::default())?.gpus;
+            let seconds = gpus.first().and_then(|gpu| gpu.idle_seconds);
+            ensure!(seconds >= Some(least), "{gpus:?}");
+            Ok(seconds)
+        })
+    };
+
+    let before = await_idle(&daemon, 5.0)?;
+    daemon.stop()?;
+    daemon.restart()?;
+    let after = await_idle(&daemon, 0.0)?;
+    ensure!(after >= before, "{after:?} < {before:?}");
+    Ok(())
 }
