@@ -75,3 +75,23 @@ impl IdleGpus {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frozen_file_is_read_whole_if_it_is_recent_and_of_this_boot() -> std::io::Result<()> {
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../peermon/tests/frozen");
+        let bytes = std::fs::read(format!("{directory}/idle-gpus-1.1.json"))?;
+        let saved: IdleGpus = serde_json::from_slice(&bytes)?;
+        assert_eq!(serde_json::to_vec(&saved)?, bytes);
+
+        let limit = Instant::from_micros(saved.saved_at) + GAP_MAX;
+        let count = |now, boot_id: &str| IdleGpus::decode(now, boot_id, &bytes).gpus.len();
+        assert_eq!(count(limit, &saved.boot_id), 1);
+        assert_eq!(count(limit + Duration::from_secs(1), &saved.boot_id), 0);
+        assert_eq!(count(limit, "another"), 0);
+        Ok(())
+    }
+}
