@@ -2,13 +2,15 @@
 //!
 //! Series are converted as in OpenTelemetry's specification for Prometheus compatibility.
 
+mod families;
+
 use crate::backend::{Error, Rejection, WriteReport, Writer};
 use crate::endpoint::Endpoint;
 use crate::split;
 use async_trait::async_trait;
 use peermon_api::archive::{LogPage, RawSeries};
 use peermon_model::names::JOB;
-use peermon_model::{Kind, Unit, float};
+use peermon_model::{Kind, LabelSet, Timestamp, Unit, float};
 use peermon_otlp::{
     AnyValue, Attribute, CUMULATIVE, Data, ExportRequest, ExportResponse, Metric,
     NO_RECORDED_VALUE, NumberPoint, Resource, ResourceMetrics, ScopeMetrics, Times,
@@ -48,26 +50,27 @@ impl Otlp {
 }
 
 fn request<'a>(series: impl Iterator<Item = &'a RawSeries>) -> ExportRequest {
-    let mut by_resource = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
+    let mut by_resource = BTreeMap::<_, Vec<_>>::new();
     for series in series {
-        let key = &series.key;
-        let metrics = by_resource
-            .entry((key.label(JOB), &key.target))
-            .or_default();
-        let identity = (&key.metric, series.kind.name(), ucum(series.unit));
-        metrics.entry(identity).or_default().push(series);
+        let resource = (series.key.label(JOB), &series.key.target);
+        by_resource.entry(resource).or_default().push(series);
     }
 
-    let resources = by_resource.into_iter().map(|((job, instance), metrics)| {
+    let resources = by_resource.into_iter().map(|((job, instance), series)| {
+        let (mut metrics, others) = families::assemble(&series);
+        let mut by_metric = BTreeMap::<_, Vec<&RawSeries>>::new();
+        for series in &others {
+            let identity = (&series.key.metric, series.kind.name(), ucum(series.unit));
+            by_metric.entry(identity).or_default().push(series);
+        }
+        metrics.extend(by_metric.values().map(|series| metric(series)));
+
         let attributes = vec![
             attribute("service.name", job),
             attribute("service.instance.id", instance),
         ];
-        let metrics = metrics
-            .values()
-            .map(|series| metric(series).encode_to_vec());
         let scope = ScopeMetrics {
-            metrics: metrics.collect(),
+            metrics: metrics.iter().map(Message::encode_to_vec).collect(),
             ..ScopeMetrics::default()
         };
         let resource = ResourceMetrics {
@@ -107,23 +110,33 @@ fn metric(series: &[&RawSeries]) -> Metric {
 
 /// Returns the encoded points of a series.
 fn data_points(series: &RawSeries) -> impl Iterator<Item = Vec<u8>> {
-    let labels = series.key.labels.iter().filter(|(name, _)| *name != JOB);
-    let attributes: Vec<_> = labels.map(|(name, value)| attribute(name, value)).collect();
+    let attributes = attributes(&series.key.labels);
     series.points.iter().map(move |&(time, value)| {
         let is_end = float::is_stale(value);
-        let times = Times {
-            start_time_unix_nano: 0,
-            time_unix_nano: time.0.unsigned_abs().saturating_mul(1000),
-        };
         let point = NumberPoint {
             as_double: (!is_end).then_some(value),
             as_int: None,
             attributes: attributes.clone(),
             flags: if is_end { NO_RECORDED_VALUE } else { 0 },
         };
-        // In protobuf, concatenation merges the fields of two messages.
-        [times.encode_to_vec(), point.encode_to_vec()].concat()
+        with_time(&point, time)
     })
+}
+
+/// Encodes a point of any type.
+fn with_time(point: &impl Message, time: Timestamp) -> Vec<u8> {
+    let times = Times {
+        start_time_unix_nano: 0,
+        time_unix_nano: time.0.unsigned_abs().saturating_mul(1000),
+    };
+    // In protobuf, concatenation merges the fields of two messages.
+    [times.encode_to_vec(), point.encode_to_vec()].concat()
+}
+
+/// Encodes the labels of a point. The resource has `job`.
+fn attributes(labels: &LabelSet) -> Vec<Vec<u8>> {
+    let labels = labels.iter().filter(|(name, _)| *name != JOB);
+    labels.map(|(name, value)| attribute(name, value)).collect()
 }
 
 /// Returns an encoded attribute.
