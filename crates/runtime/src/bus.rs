@@ -260,6 +260,16 @@ impl Bus {
         refused
     }
 
+    /// Makes a sample that an earlier run has published the latest one of its series. Consumers do not get it again.
+    pub fn restore(&self, point: &Point) {
+        self.registry.lock().record(point, self.now());
+    }
+
+    /// Returns how long a series lasts without another sample, unless it has ended.
+    pub fn time_left(&self, id: SeriesId) -> Option<Duration> {
+        self.registry.lock().time_left(id, self.now())
+    }
+
     /// Ends series that only another node or an earlier run has published, by sending a marker for
     /// each to the consumers. Their IDs are ignored. A key that is live on this node is left alone.
     pub fn end_foreign(&self, ends: impl IntoIterator<Item = (Series, peermon_model::Timestamp)>) {

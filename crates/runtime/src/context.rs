@@ -1,6 +1,7 @@
 //! A feature's handle to the daemon.
 
 use crate::file_server::{FileKind, FileServer};
+use crate::intake::{Intake, MakeRoom};
 use crate::panic::{self, Restarts};
 use crate::problems::{Kind, Problems};
 use crate::{Bus, Host, Router, Settings, Targets};
@@ -83,6 +84,7 @@ pub struct Context {
     /// Where tasks run, if not on the runtime thread.
     thread: Option<Arc<Executor>>,
     file_server: FileServer,
+    intake: Arc<Intake>,
     receiver_probe: Arc<OnceLock<ReceiverProbe>>,
     events: broadcast::Sender<Arc<JournalEvent>>,
     problems: Arc<Mutex<Problems>>,
@@ -116,6 +118,7 @@ impl Context {
             is_in_safe_mode: false,
             thread: None,
             file_server: FileServer::default(),
+            intake: Arc::new(Intake::new()),
             receiver_probe: Arc::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             problems: Arc::default(),
@@ -406,6 +409,33 @@ impl Context {
         self.restarts.lock().record(part)
     }
 
+    /// Waits until `count` samples that `producer` has sent can be stored. Call it just before publishing them.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Unavailable`] if the daemon cannot store them now, and [`Error::TooMany`] if a client is beyond
+    /// its quota.
+    pub async fn admit_samples(
+        &self,
+        producer: &peermon_model::Principal,
+        count: usize,
+    ) -> Result<(), Error> {
+        self.intake.admit(producer, count).await?;
+        let cause = if self.is_in_safe_mode {
+            "is in safe mode, which stores no samples; see `peermon status`"
+        } else if self.stopping.is_cancelled() {
+            "is stopping; send the samples again when it is back"
+        } else {
+            return Ok(());
+        };
+        Err(Error::Unavailable(format!("{} {cause}", self.host.name())))
+    }
+
+    /// Makes [`Context::admit_samples`] wait for a store.
+    pub fn store_samples_with(&self, make_room: MakeRoom) {
+        self.intake.set_store(Some(make_room));
+    }
+
     /// Runs `finish` at the beginning of a clean stop, while the node is still a working member.
     pub fn before_leaving(&self, finish: impl Future<Output = ()> + Send + 'static) {
         let finishing = self.finishing.clone();
@@ -453,6 +483,7 @@ impl Context {
     pub fn abort(&self) {
         self.stopped.cancel();
         self.router.clear();
+        self.intake.set_store(None);
     }
 
     // Not generic, so that tokio's task code is compiled once.

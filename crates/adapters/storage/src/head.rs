@@ -7,7 +7,7 @@ use crate::page::{KeyList, PageWriter, Rows, SeriesType};
 use foldhash::fast::RandomState;
 use peermon_model::{Point, Principal, Series, float};
 use peermon_page_log::{Number, PageInfo};
-use peermon_timeseries::{Bucket, Buffer, Throttle};
+use peermon_timeseries::{Bucket, Buffer, next_time};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{Range, RangeInclusive};
@@ -22,6 +22,8 @@ pub(crate) const OTHERS: &str = "others";
 const OF_PRODUCER: &str = "of ";
 /// A producer with this many series gets its own part, so that it cannot shorten others' history.
 const LARGE_PRODUCER_SERIES: usize = 1000;
+/// So does one with this many samples in one head. That many series have them after ten scrapes.
+const LARGE_PRODUCER_SAMPLES: usize = 10 * LARGE_PRODUCER_SERIES;
 /// Holders get a part with more series only when it is saved, because they would write it twice.
 const LIVE_SERIES_MAX: usize = 20_000;
 /// No further producer gets one if there are this many parts.
@@ -65,7 +67,6 @@ pub(crate) struct Head {
 struct Entry {
     series: Arc<Series>,
     buffer: Buffer,
-    throttle: Throttle,
     /// For each sample, the distance of its number from the head's first.
     numbers: SmallVec<u8, 24>,
     /// The index of its part.
@@ -99,8 +100,6 @@ struct Part {
     sorted_added: OnceLock<Arc<SortedKeys>>,
     /// How many of those keys the pages have had.
     written_keys: usize,
-    /// The series whose throttle may hold a sample.
-    holding: BTreeSet<u32>,
 }
 
 /// Keys in ascending order, each with the index of its series in the head.
@@ -136,6 +135,14 @@ impl Head {
         next.by_address = std::mem::take(&mut self.by_address);
         next.by_address.clear();
 
+        for producer in self.fast_producers() {
+            if self.has_room_for_part(naming) {
+                let part = format!("{OF_PRODUCER}{producer}");
+                self.part_index(&part);
+                next.part_index(&part);
+            }
+        }
+
         let mut indices = Vec::with_capacity(self.entries.len());
         for entry in &self.entries {
             let part = &self.parts[usize::from(entry.part)].name;
@@ -163,7 +170,7 @@ impl Head {
         next
     }
 
-    /// Appends a sample or end marker, as far as the series' [`Throttle`] allows.
+    /// Appends a sample or end marker, unless it repeats the previous one.
     pub(crate) fn push(&mut self, point: &Point, number: Number, naming: &Naming) {
         // The series continues under the new name.
         if point.is_end() && naming.is_former(&point.series) {
@@ -177,9 +184,8 @@ impl Head {
         self.rows += 1;
 
         let entry = &mut self.entries[index as usize];
-        self.bytes += entry.throttle.push(&mut entry.buffer, time, point.value);
-        if entry.throttle.held().next().is_some() {
-            self.parts[usize::from(entry.part)].holding.insert(index);
+        if let Some(time) = next_time(entry.buffer.last(), time, point.value) {
+            self.bytes += entry.buffer.push(time, point.value);
         }
         if point.is_end() && !std::mem::replace(&mut entry.has_ended, true) {
             self.bytes += SERIES_BYTES + 2 * entry.series.key.memory_bytes();
@@ -198,16 +204,6 @@ impl Head {
             .iter()
             .filter(|part| part.newest >= Some(from) && (is_save || is_live(part)));
         changed.map(|part| part.name.clone()).collect()
-    }
-
-    /// Gives the samples that the throttles of a part hold the open `number`.
-    pub(crate) fn flush(&mut self, part: &str, number: Number) {
-        let part = self.part_index(part);
-        for index in std::mem::take(&mut self.parts[part].holding) {
-            let entry = &mut self.entries[index as usize];
-            self.bytes += entry.throttle.flush(&mut entry.buffer);
-            self.number_new_samples(index, number);
-        }
     }
 
     /// Writes the samples that a part has from the number `from` on.
@@ -254,7 +250,7 @@ impl Head {
     /// Returns a series, unless it has no sample yet.
     pub(crate) fn series(&self, index: u32) -> Option<Arc<Series>> {
         let entry = &self.entries[index as usize];
-        (entry.sample_count() > 0).then(|| Arc::clone(&entry.series))
+        (!entry.buffer.is_empty()).then(|| Arc::clone(&entry.series))
     }
 
     /// Visits the samples that a series has at some numbers.
@@ -282,7 +278,7 @@ impl Head {
         });
     }
 
-    /// Appends the samples that a series has within `times`, including those that its throttle holds.
+    /// Appends the samples that a series has within `times`.
     pub(crate) fn samples(
         &self,
         index: u32,
@@ -290,16 +286,10 @@ impl Head {
         samples: &mut Vec<(i64, f64)>,
     ) {
         let entry = &self.entries[index as usize];
-        samples.reserve(entry.sample_count());
+        samples.reserve(entry.buffer.len());
         entry
             .buffer
             .scan(|time, value| samples.extend(times.contains(&time).then_some((time, value))));
-        samples.extend(
-            entry
-                .throttle
-                .held()
-                .filter(|(time, _)| times.contains(time)),
-        );
     }
 
     /// Returns the size of the samples, plus the memory of the series that have ended.
@@ -344,7 +334,6 @@ impl Head {
         self.entries.push(Entry {
             series: Arc::clone(series),
             buffer: Buffer::default(),
-            throttle: Throttle::default(),
             numbers: SmallVec::new(),
             part: part as u16,
             is_own,
@@ -383,6 +372,28 @@ impl Head {
         self.parts[usize::from(entry.part)].newest = Some(number);
     }
 
+    /// Lists the producers in the part [`OTHERS`] whose series have more than two samples a second, and many in all.
+    fn fast_producers(&self) -> Vec<Principal> {
+        let mut samples = BTreeMap::<&Principal, usize>::new();
+        for entry in &self.entries {
+            let count = entry.buffer.len();
+            let last = entry.buffer.last().map_or(self.first, |(time, _)| time);
+            let is_fast = count as i64 > last.saturating_sub(self.first) / 500 + 2;
+            if let Some(producer) = &entry.series.producer
+                && is_fast
+                && self.parts[usize::from(entry.part)].name == OTHERS
+            {
+                *samples.entry(producer).or_default() += count;
+            }
+        }
+        samples.retain(|_, count| *count >= LARGE_PRODUCER_SAMPLES);
+        samples.into_keys().cloned().collect()
+    }
+
+    fn has_room_for_part(&self, naming: &Naming) -> bool {
+        naming.parts.len().max(self.parts.len()) < PARTS_MAX
+    }
+
     fn choose_part(&self, series: &Series, naming: &Naming) -> String {
         let Some(producer) = series.producer.as_ref().filter(|one| !one.is_built_in()) else {
             let is_main = naming.main_metrics.contains(&series.key.metric);
@@ -390,18 +401,11 @@ impl Head {
         };
         let own = format!("{OF_PRODUCER}{producer}");
         let is_large = self.series_of_producer.get(producer) >= Some(&LARGE_PRODUCER_SERIES);
-        let has_room = naming.parts.len().max(self.parts.len()) < PARTS_MAX;
         let exists = naming.parts.contains(&own) || self.parts.iter().any(|part| part.name == own);
-        match exists || (is_large && has_room) {
+        match exists || (is_large && self.has_room_for_part(naming)) {
             true => own,
             false => OTHERS.into(),
         }
-    }
-}
-
-impl Entry {
-    fn sample_count(&self) -> usize {
-        self.buffer.len() + self.throttle.held().count()
     }
 }
 

@@ -27,6 +27,7 @@ const OF_NODE: &[&str] = &[
     "history",
     "https.crt",
     "https.key",
+    "pushed.json",
     "sessions.json",
 ];
 /// What ties a node to its cluster, besides the root secret.

@@ -133,6 +133,8 @@ impl Extension {
     pub const SAFE_MODE: Extension = Extension(30);
     /// Present while a stopping daemon finishes its scrapes. Other nodes then take over its targets.
     pub const STOPPING: Extension = Extension(31);
+    /// Present while the node cannot write its history, or the copies that it holds.
+    pub const STORE_FULL: Extension = Extension(27);
     /// Present while somebody is working at the node's console.
     pub const CONSOLE: Extension = Extension(20);
     /// The name of a critical alert that fires for the node, in UTF-8.

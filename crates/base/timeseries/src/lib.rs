@@ -1,21 +1,19 @@
 //! Compression, rollups, rates and trends of time series.
 //!
-//! Times are Unix milliseconds. New samples pass a [`Throttle`] and are appended to a [`Buffer`],
-//! which is later compressed into a [`chunk`]. Both encodings keep every bit of a value. A
-//! [`Resampler`] turns samples into rollups and query results.
+//! Times are Unix milliseconds. New samples are appended to a [`Buffer`], which is later compressed
+//! into a [`chunk`]. Both encodings keep every bit of a value. A [`Resampler`] turns samples into
+//! rollups and query results.
 
 mod buffer;
 pub mod chunk;
 mod order;
 mod resample;
-mod throttle;
 mod trend;
 
 pub use buffer::Buffer;
 pub use order::{next_time, sort_rollups, sort_samples};
 pub use peermon_model::Bucket;
 pub use resample::{Mode, Resampler};
-pub use throttle::Throttle;
 pub use trend::Trend;
 
 /// How long a sample stays the value of its series, in milliseconds, as in Prometheus. A longer

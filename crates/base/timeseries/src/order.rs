@@ -18,7 +18,7 @@ pub fn next_time(previous: Option<(i64, f64)>, time: i64, value: f64) -> Option<
     (!is_repeat).then(|| after(previous, time))
 }
 
-pub(crate) fn after(previous: Option<(i64, f64)>, time: i64) -> i64 {
+fn after(previous: Option<(i64, f64)>, time: i64) -> i64 {
     match previous {
         Some((previous, _)) if (0..REORDER_MAX).contains(&previous.saturating_sub(time)) => {
             previous.saturating_add(1)
@@ -27,7 +27,8 @@ pub(crate) fn after(previous: Option<(i64, f64)>, time: i64) -> i64 {
     }
 }
 
-/// Sorts times and values that are in order of arrival. Of several with one time, the first is kept.
+/// Sorts times and values that are in order of arrival. Of several with one time, the first is kept, but a
+/// sample takes the place of an end marker: a sender can have measured it while the daemon was stopping.
 ///
 /// A counter's sample that is a little older than its predecessor, and yet higher, shows that the
 /// clock has stepped back. It is removed, because sorting it would create a reset.
@@ -38,7 +39,7 @@ pub fn sort_samples(samples: &mut Vec<(i64, f64)>, kind: Kind) {
     if kind == Kind::Counter {
         remove_clock_steps(samples, |&(time, value)| Bucket::sample(time, value));
     }
-    samples.sort_by_key(|sample| sample.0);
+    samples.sort_by_key(|sample| (sample.0, is_stale(sample.1)));
     samples.dedup_by_key(|sample| sample.0);
 }
 
@@ -91,6 +92,13 @@ mod tests {
         let mut samples = vec![(10, 1.0), (30, 3.0), (20, 2.0), (25, 4.0), (35, 5.0)];
         sort_samples(&mut samples, Kind::Counter);
         assert_eq!(samples, [(10, 1.0), (20, 2.0), (30, 3.0), (35, 5.0)]);
+    }
+
+    #[test]
+    fn sample_at_the_time_of_an_end_marker_is_kept() {
+        let mut samples = vec![(20, peermon_model::float::STALE), (10, 1.0), (20, 2.0)];
+        sort_samples(&mut samples, Kind::Gauge);
+        assert_eq!(samples, [(10, 1.0), (20, 2.0)]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Decides which nodes hold the copies of a log.
 //!
 //! The holders follow from the author's name, so the log of a node that no table lists any more is still found.
-//! A holder keeps its place while it reboots or is off for the night. Meanwhile a *stand-in* takes the recent pages,
+//! A holder keeps its place while it reboots, is off for the night or has a full disk. Meanwhile a *stand-in* takes the recent pages,
 //! so that two running nodes have them, but no old page moves.
 
 use peermon_model::duty::{self, Candidate};
@@ -30,6 +30,8 @@ pub struct Member {
     pub stays_on: bool,
     /// Whether it is running.
     pub is_running: bool,
+    /// Whether it cannot write pages.
+    pub is_full: bool,
 }
 
 /// The members that hold copies.
@@ -82,9 +84,11 @@ impl Ring {
     pub fn duty(&self, me: NodeId, author: &Member) -> Duty {
         let mut chosen = Vec::new();
         self.choose(author, |_| true, &mut chosen);
-        chosen.retain(|one| one.is_running);
+        let has_place = chosen.iter().any(|one| one.id == me && one.is_full);
+        let takes_pages = |one: &Member| one.is_running && !one.is_full;
+        chosen.retain(|one| takes_pages(one));
         let count = chosen.len();
-        self.choose(author, |one| one.is_running, &mut chosen);
+        self.choose(author, takes_pages, &mut chosen);
         let chosen = Vec::from_iter(chosen.iter().map(|one| one.id));
 
         let mut targets = match author.id != me && self.running().any(|one| one.id == author.id) {
@@ -93,7 +97,7 @@ impl Ring {
         };
         targets.retain(|id| *id != me);
         Duty {
-            keeps: author.id == me || chosen.contains(&me) || targets.is_empty(),
+            keeps: author.id == me || has_place || chosen.contains(&me) || targets.is_empty(),
             holders: chosen[..count].into(),
             stand_ins: chosen[count..].into(),
             targets,
@@ -163,6 +167,7 @@ mod tests {
             zone: zone.to_string(),
             stays_on: true,
             is_running: true,
+            is_full: false,
         }
     }
 
@@ -193,6 +198,21 @@ mod tests {
                 .count();
             assert!(expected.contains(&held), "{held} of {size}");
         }
+    }
+
+    #[test]
+    fn holder_with_a_full_disk_gets_a_stand_in_and_keeps_its_copy() {
+        let mut members = Vec::from_iter((0..9).map(|index| member(index, 0)));
+        let author = members[0].clone();
+        let before = Ring::new(members.clone()).duty(author.id, &author);
+        for one in &mut members {
+            one.is_full = one.id == before.holders[0];
+        }
+        let ring = Ring::new(members);
+        let during = ring.duty(author.id, &author);
+        assert_eq!(during.holders, before.holders[1..]);
+        assert_eq!(during.targets, [during.holders[0], during.stand_ins[0]]);
+        assert!(ring.duty(before.holders[0], &author).keeps);
     }
 
     #[test]

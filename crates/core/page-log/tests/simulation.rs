@@ -123,6 +123,7 @@ impl Simulation {
             zone: (index % 2).to_string(),
             stays_on: index > 1,
             is_running: true,
+            is_full: false,
         };
         self.authors.insert(member.id, member.clone());
         member

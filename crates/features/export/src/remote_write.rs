@@ -79,6 +79,9 @@ async fn receive(
         }
         tokio::task::coop::consume_budget().await;
     }
+    cx.admit_samples(&sender.producer, points.len())
+        .await
+        .map_err(|error| Error::Unavailable(error.to_string()))?;
     cx.count("remote_write.samples", points.len() as u64);
     // A series can end and begin again within one request.
     for point in cx.bus.publish(points) {
@@ -122,6 +125,7 @@ impl<'a> Sender<'a> {
         WrittenSeries {
             mut labels,
             samples,
+            has_histograms,
         }: WrittenSeries,
         points: &mut Vec<Point>,
     ) -> Result<(), Error> {
@@ -146,6 +150,14 @@ impl<'a> Sender<'a> {
             return Err(Error::BadRequest(format!(
                 "{key} of {} is that node's own series; add a label, as with external_labels",
                 key.target
+            )));
+        }
+
+        if has_histograms {
+            return Err(Error::BadRequest(format!(
+                "{:.60} is a native histogram, which peermon does not store; have the sender scrape \
+                 classic buckets, with always_scrape_classic_histograms",
+                key.metric
             )));
         }
 

@@ -27,6 +27,8 @@ const ALIASES: [(&str, &str); 4] = [
     ("write", "/prometheus/api/v1/write"),
 ];
 
+const REMOTE_WRITE: &str = "write";
+
 /// Where Alertmanager's API is served, so that its clients need either no path or one of their own.
 pub(crate) const ALERTMANAGER_PREFIXES: [&str; 2] = ["/api/v2/", "/alertmanager/api/v2/"];
 
@@ -121,6 +123,9 @@ async fn read_request(
     let body = Vec::from(scope.read_body(body, bytes_max).await?);
     match route.method {
         Method::Raw { .. } => {
+            if route.path == REMOTE_WRITE {
+                check_remote_write(&head.headers)?;
+            }
             let query = read_query(&route, &mut head).await?;
             let user_agent = head.headers.get(header::USER_AGENT);
             let user_agent = user_agent.and_then(|value| value.to_str().ok());
@@ -136,6 +141,25 @@ async fn read_request(
     }
 }
 
+/// Refuses a version or a compression of remote write that the receiver lacks, so that the sender can choose another.
+fn check_remote_write(headers: &axum::http::HeaderMap) -> Result<(), ApiError> {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let parameters = text(header::CONTENT_TYPE).unwrap_or_default().split(';');
+    let mut messages = parameters.filter_map(|one| one.trim().strip_prefix("proto="));
+    let problem = if messages.any(|name| name.trim_matches('"') != "prometheus.WriteRequest") {
+        "peermon receives remote write 1.0; set protobuf_message to prometheus.WriteRequest"
+    } else if text(header::CONTENT_ENCODING).is_some_and(|name| name != "snappy") {
+        "remote write must be compressed with snappy"
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(
+        axum::http::StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        "bad_request",
+        problem,
+    ))
+}
+
 /// Returns the query string, extended by the parameters in the path and in headers.
 async fn read_query(route: &Route, head: &mut Parts) -> Result<String, Error> {
     let in_path = RawPathParams::from_request_parts(head, &())
@@ -143,7 +167,7 @@ async fn read_query(route: &Route, head: &mut Parts) -> Result<String, Error> {
         .map_err(|e| Error::BadRequest(format!("invalid name in the URL: {e}")))?;
     let mut added: Vec<(&str, &str)> = in_path.iter().collect();
 
-    let query = head.uri.query().unwrap_or_default();
+    let query = crate::long_query::query_of(head).unwrap_or_default();
     let mut given = query.split('&').filter_map(|pair| pair.split('=').next());
     if let Some(name) = route.host_parameter
         && !given.any(|given| given == name)

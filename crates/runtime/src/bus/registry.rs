@@ -314,6 +314,11 @@ impl Registry {
         self.entries.get(&id)?.latest.map(|(time, _)| time)
     }
 
+    pub(super) fn time_left(&self, id: SeriesId, now: Instant) -> Option<Duration> {
+        let entry = self.entries.get(&id)?;
+        Some((entry.updated + entry.ttl).since(now))
+    }
+
     pub(super) fn help(&self, id: SeriesId) -> Option<Cow<'static, str>> {
         Some(Cow::clone(&self.entries.get(&id)?.help))
     }

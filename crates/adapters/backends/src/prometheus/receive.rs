@@ -28,6 +28,8 @@ pub struct WrittenSeries {
     pub labels: Labels,
     /// The times and values. A value can be the marker that ends the series.
     pub samples: Vec<(Timestamp, f64)>,
+    /// Whether it also has native histograms.
+    pub has_histograms: bool,
 }
 
 impl WriteRequest {
@@ -81,6 +83,7 @@ fn next_series(rest: &mut &[u8]) -> Result<Option<WrittenSeries>, Error> {
                 let series = TimeSeries::decode(encoded).map_err(invalid)?;
                 let samples = series.samples.iter();
                 return Ok(Some(WrittenSeries {
+                    has_histograms: !series.histograms.is_empty(),
                     labels: series
                         .labels
                         .into_iter()
@@ -131,7 +134,13 @@ mod tests {
         };
         let found = WriteRequest::decode(&encode(&list))?.collect::<Result<Vec<_>, _>>()?;
         let labels = key.all_labels();
-        assert_eq!(found[1], WrittenSeries { labels, samples });
+        assert_eq!((&found[1].labels, &found[1].samples), (&labels, &samples));
+
+        let mut native = list.clone();
+        native.series[0].histograms.push(Vec::new());
+        let found = WriteRequest::decode(&encode(&native))?;
+        let flags = found.map(|series| series.map(|one| one.has_histograms));
+        assert_eq!(flags.collect::<Result<Vec<_>, _>>()?, [true, false]);
 
         let plain = list.encode_to_vec();
         for length in (1..plain.len()).filter(|length| *length != plain.len() / 2) {

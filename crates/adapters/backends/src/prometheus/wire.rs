@@ -14,6 +14,9 @@ pub(super) struct TimeSeries {
     pub(super) labels: Vec<Label>,
     #[prost(message, repeated, tag = "2")]
     pub(super) samples: Vec<Sample>,
+    /// Native histograms, still encoded.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub(super) histograms: Vec<Vec<u8>>,
 }
 
 impl TimeSeries {
@@ -27,6 +30,7 @@ impl TimeSeries {
         TimeSeries {
             labels: labels.map(|(name, value)| Label { name, value }).collect(),
             samples: samples.collect(),
+            histograms: Vec::new(),
         }
     }
 }

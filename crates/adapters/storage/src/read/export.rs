@@ -156,7 +156,7 @@ impl ExportCursor {
                 points.extend((time >= self.since).then(|| (time, value(&bucket, series.kind))));
             })?;
         }
-        points.sort_by_key(|(time, _)| *time);
+        points.sort_by_key(|(time, value)| (*time, peermon_model::float::is_stale(*value)));
         points.dedup_by_key(|(time, _)| *time);
         self.points += points.len();
         self.batch

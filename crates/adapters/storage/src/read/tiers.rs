@@ -73,9 +73,9 @@ impl TieredSeries {
     }
 
     /// Creates a series from widths and buckets in any order. Of several with one time, the first
-    /// is kept.
+    /// that is no end marker is kept.
     pub fn from_buckets(series: Arc<Series>, mut buckets: Vec<(i64, Bucket)>) -> TieredSeries {
-        buckets.sort_by_key(|(_, bucket)| bucket.time);
+        buckets.sort_by_key(|(_, bucket)| (bucket.time, bucket.is_end()));
         buckets.dedup_by_key(|(_, bucket)| bucket.time);
         let mut data = TieredSeries::new(series);
         for (width, bucket) in buckets {

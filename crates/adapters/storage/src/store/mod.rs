@@ -120,8 +120,7 @@ impl Store {
         Some(self.logs.own().name.as_str()).filter(|name| !name.is_empty())
     }
 
-    /// Appends samples and end markers. A flood is thinned to about one sample per series and
-    /// second.
+    /// Appends samples and end markers.
     pub fn append(&mut self, points: &[Point]) {
         self.recorder.append(points, &self.logs.own().pages);
     }

@@ -197,8 +197,6 @@ impl Recorder {
         let parts = level
             .map(|_| head.changed_parts(from, is_save))
             .unwrap_or_default();
-        parts.iter().for_each(|part| head.flush(part, self.open));
-        // A throttle may have released a sample.
         if std::mem::take(&mut self.is_open_used) || level.is_some() {
             self.open += 1;
         }

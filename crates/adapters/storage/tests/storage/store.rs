@@ -248,14 +248,14 @@ fn milliseconds_special_values_and_end_markers_survive_the_log_and_blocks() {
 }
 
 #[test]
-fn flood_is_thinned_and_its_last_value_is_readable_and_saved() {
+fn every_sample_of_a_fast_series_is_readable_and_saved() {
     let mut fixture = Fixture::new(Limits::default());
     let flood = (0..6000).map(|i| (f64::from(i) / 100.0, f64::from(i)));
     fixture.append(&series("fast", Kind::Gauge), flood);
 
     for _unsaved_then_saved in 0..2 {
         let found = fixture.read("fast", ALWAYS, 0);
-        assert!((60..70).contains(&found.len()), "{}", found.len());
+        assert_eq!(found.len(), 6000);
         assert_eq!(found.last(), Some(&Bucket::sample(59_990, 5999.0)));
         fixture.store.save(60).expect("save");
         fixture = Fixture::open(fixture.close(), Limits::default());

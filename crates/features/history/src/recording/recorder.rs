@@ -118,6 +118,12 @@ pub(crate) fn start(cx: &Context, worker: &Worker, present_since: PresentSince) 
         ..Append::default()
     });
 
+    let store = worker.clone();
+    cx.store_samples_with(Arc::new(move |count| {
+        let store = store.clone();
+        Box::pin(async move { store.make_room(count).await })
+    }));
+
     let state = (cx.clone(), worker.clone());
     cx.supervise("history recorder", &state, move |(cx, worker)| {
         let sampler = Sampler {

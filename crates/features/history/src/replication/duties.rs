@@ -375,6 +375,7 @@ impl Entry {
             zone: String::new(),
             stays_on: false,
             is_running: false,
+            is_full: false,
         };
         let mut duty = ring.duty(table.me, &node.map_or_else(unlisted, ring::member));
         let returned = state.outgoing.get(&(log.author, log.author));

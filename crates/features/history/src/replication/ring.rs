@@ -1,19 +1,19 @@
 //! Applies the [`Ring`] to the cluster table.
 
-use peermon_model::{Extension, NodeEntry, NodeId, Snapshot, duty};
+use peermon_model::{Extension, NodeEntry, NodeId, Record, Snapshot, duty};
 use peermon_page_log::{Member, Ring};
 use peermon_runtime::is_live;
 use std::collections::BTreeSet;
 
 /// Returns the ring of the nodes that hold copies.
 pub(super) fn of(table: &Snapshot) -> Ring {
-    let holds_copies = |node: &&NodeEntry| {
-        let record = &node.record;
-        duty::is_expected(node)
-            && !record.listen_only
-            && !record.extensions.contains_key(&Extension::NO_REPLICAS)
-    };
+    let holds_copies = |node: &&NodeEntry| duty::is_expected(node) && makes_copies(&node.record);
     Ring::new(table.nodes.iter().filter(holds_copies).map(member))
+}
+
+/// Returns whether a node gives copies of its log to others, and holds theirs.
+pub(crate) fn makes_copies(record: &Record) -> bool {
+    !record.listen_only && !record.extensions.contains_key(&Extension::NO_REPLICAS)
 }
 
 pub(super) fn member(node: &NodeEntry) -> Member {
@@ -23,6 +23,7 @@ pub(super) fn member(node: &NodeEntry) -> Member {
         zone: node.record.zone.to_string(),
         stays_on: !node.record.is_ephemeral(),
         is_running: is_live(node),
+        is_full: node.record.extensions.contains_key(&Extension::STORE_FULL),
     }
 }
 

@@ -8,7 +8,7 @@ use crate::store::space::{Allowance, UNKNOWN_SPACE};
 use parking_lot::Mutex;
 use peermon_api::{Error, JournalEvent};
 use peermon_model::memory::{Pool, Reservation};
-use peermon_model::{NodeId, Point, Principal, units};
+use peermon_model::{Extension, NodeId, Point, Principal, units};
 use peermon_page_log::PageId;
 use peermon_platform::clock::instant;
 use peermon_platform::disk;
@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 /// The error of a node without a store.
 pub(crate) const HISTORY_OFF: &str = "history is off; set history.enabled = true on that node";
@@ -33,6 +33,8 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// For this long after the start, reads wait for the holders to return the pages that a crash has
 /// lost. A holder that needs longer serves them itself.
 const RESTORE_WAIT: Duration = Duration::from_secs(5);
+/// How long a client's samples wait for the store before they are refused.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time after which a long read or maintenance lets other jobs run.
 const SLICE: Duration = Duration::from_millis(20);
 /// Jobs that can wait for the thread. Further callers wait for room.
@@ -76,6 +78,10 @@ impl Queue {
             memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
         }
     }
+
+    fn weight_max(&self) -> usize {
+        self.memory.limit() / QUEUE_DIVISOR / size_of::<Point>()
+    }
 }
 
 /// The last page to arrive in each log, by its author.
@@ -103,6 +109,8 @@ struct Signals {
     /// the thread told itself would wake the runtime again.
     has_arrivals: Notify,
     has_holders: AtomicBool,
+    /// Whether [`StoreThread::refusal`] was `None` after the last job.
+    is_accepting: AtomicBool,
     is_restored: watch::Sender<bool>,
     damage: Mutex<Damage>,
     allowance: Mutex<Option<Allowance>>,
@@ -157,6 +165,7 @@ impl Worker {
             clock_stepped: None,
             restart_at: None,
             needs_maintenance: false,
+            has_failed_to_save: false,
         };
         let thread =
             peermon_platform::thread::spawn("history", move || owner.serve(&queue, receiver));
@@ -175,7 +184,7 @@ impl Worker {
         }
         let records = data.events.len() + data.processes.len();
         let mut queue = self.queue.lock();
-        let mut weight_max = queue.memory.limit() / QUEUE_DIVISOR / size_of::<Point>();
+        let mut weight_max = queue.weight_max();
         if data.points.first().is_some_and(|p| p.series.is_built_in()) {
             // Other producers must not crowd out the host's samples.
             weight_max *= 2;
@@ -195,6 +204,26 @@ impl Worker {
         queue.weight += weight;
         queue.appends.push(data);
         queue.memory.set(bytes);
+    }
+
+    /// Waits until [`Worker::append`] and the store have room for `count` samples. Half of the queue is left for
+    /// samples that are on their way to it.
+    pub(crate) async fn make_room(&self, count: usize) -> Result<(), Error> {
+        let has_room = {
+            let queue = self.queue.lock();
+            queue.weight + count <= queue.weight_max() / 2
+        };
+        if has_room && self.signals.is_accepting.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let refusal = timeout(ROOM_TIMEOUT, self.submit(|owner| owner.refusal())).await;
+        let Some(cause) = refusal.unwrap_or(Ok(Some("does not respond")))? else {
+            return Ok(());
+        };
+        let node = self.cx.host.name();
+        Err(Error::Unavailable(format!(
+            "cannot store the samples, because the history store {cause}; see `peermon status {node}`"
+        )))
     }
 
     /// Runs `job` on the store, which then includes all data queued so far.
@@ -391,6 +420,7 @@ struct StoreThread {
     restart_at: Option<Instant>,
     /// Whether a merge or a check is unfinished.
     needs_maintenance: bool,
+    has_failed_to_save: bool,
 }
 
 impl StoreThread {
@@ -453,6 +483,17 @@ impl StoreThread {
         if result.is_err() {
             self.store = None;
             self.restart_at = Some(instant() + self.cx.report_panic("history store"));
+        }
+        let is_accepting = &self.signals.is_accepting;
+        is_accepting.store(self.refusal().is_none(), Ordering::Relaxed);
+    }
+
+    /// Says why further samples could be lost.
+    fn refusal(&self) -> Option<&'static str> {
+        match &self.store {
+            None => Some("is not open"),
+            Some(_) if self.has_failed_to_save => Some("cannot write to its disk"),
+            Some(store) => store.is_head_full().then_some("has no free memory"),
         }
     }
 
@@ -553,6 +594,10 @@ impl StoreThread {
         self.check_clock(time);
         self.follow_file_system();
         let saved = self.with_store(|store| store.save_log(time));
+        if std::mem::replace(&mut self.has_failed_to_save, saved.is_err()) != saved.is_err() {
+            let notice = saved.is_err().then(Vec::new);
+            self.cx.host.advertise(Extension::STORE_FULL, notice);
+        }
         // Maintenance may free the space that a failed save needs.
         if self.maintain().is_ok() && saved.is_ok() {
             self.cx.set_problem("history", None);

@@ -142,8 +142,8 @@ struct Poll {
     samples: usize,
     samples_kept: usize,
     series_added: usize,
-    /// Whether it has reached the source's `series_max`, or its share of the node's memory.
-    is_full: bool,
+    /// The limit that it has exceeded. None of its samples is then published.
+    exceeded: Option<String>,
 }
 
 /// The problems since the status was last updated.
@@ -197,6 +197,13 @@ impl Buffer {
 
     pub(crate) fn end_poll(&mut self, duration: Duration) {
         self.poll.duration = duration;
+    }
+
+    /// Makes the poll fail as a whole, because a part of its series would give wrong sums.
+    pub(crate) fn exceed(&mut self, limit: &dyn std::fmt::Display) {
+        if !self.spec.is_listener() {
+            self.poll.exceeded.get_or_insert_with(|| limit.to_string());
+        }
     }
 
     /// Returns the number of the poll's samples that the filters and rules have kept.
@@ -260,6 +267,20 @@ impl Buffer {
 
     fn apply(
         &mut self,
+        sample: Sample,
+        update: Update,
+        builtin: &peermon_model::Registry,
+    ) -> Result<Outcome, Refusal> {
+        self.try_apply(sample, update, builtin)
+            .inspect_err(|refusal| {
+                if !matches!(refusal, Refusal::Invalid(..)) {
+                    self.exceed(refusal);
+                }
+            })
+    }
+
+    fn try_apply(
+        &mut self,
         mut sample: Sample,
         update: Update,
         builtin: &peermon_model::Registry,
@@ -285,9 +306,7 @@ impl Buffer {
         if is_new {
             self.keys.check(&key, builtin)?;
         }
-        let room = self.series.check_room(&key, hash);
-        self.poll.is_full |= room.is_err();
-        room?;
+        self.series.check_room(&key, hash)?;
         if self.spec.scrape.is_none() {
             self.touch(&key.target)?;
         }
@@ -369,13 +388,25 @@ impl Buffer {
     }
 
     /// Publishes the waiting samples and the state of each target, and ends expired series.
-    pub(crate) fn publish(&mut self, bus: &Bus, error: Option<&str>) {
-        // A target that has lost series for lack of memory must not look healthy.
-        let shortage = self.series.shortage().map(ToString::to_string);
-        self.poll.is_full |= error.is_none() && shortage.is_some();
-        let error = error.or(shortage.as_deref());
-
+    ///
+    /// Returns why the poll has failed, which is `error` or else a limit.
+    pub(crate) fn publish(&mut self, bus: &Bus, error: Option<&str>) -> Option<String> {
         let time = self.poll.start.take().unwrap_or_else(peermon_runtime::now);
+        let is_whole = !self.spec.is_listener() && error.is_none() && self.poll.exceeded.is_none();
+        if is_whole
+            && self.poll.series_added > 0
+            && let Err(limit) = self.series.admit(bus, time, &mut self.warnings)
+        {
+            self.exceed(&limit);
+        }
+        let exceeded = self.poll.exceeded.take();
+        let error = error.or(exceeded.as_deref());
+        // Any failure of a scrape discards it, as in Prometheus.
+        if exceeded.is_some() || (error.is_some() && self.spec.scrape.is_some()) {
+            self.series.discard_waiting();
+            self.lines = Lines::new(self.spec.series_max);
+        }
+
         // What a successful poll omits no longer exists.
         let is_complete = !self.spec.is_listener() && error.is_none();
         let ttl = if is_complete || self.series.len() > self.spec.series_max {
@@ -387,14 +418,9 @@ impl Buffer {
         self.update_targets(time, ttl, error);
         if self.spec.scrape.is_some() {
             self.report_scrape();
-            // A scrape counts whole or not at all, but the node's own limit must not take everything.
-            if error.is_some() && !self.poll.is_full {
-                self.series.discard_waiting();
-                self.lines = Lines::new(self.spec.series_max);
-            }
             self.report_other_instances();
         }
-        // The reports come first, so that the samples cannot take their room on the node.
+        // The reports come first, so that a listener's samples cannot take their room on the node.
         let mut outbox = Outbox::new(bus);
         self.reports
             .publish(&mut outbox, time, ttl, &mut self.warnings);
@@ -414,6 +440,7 @@ impl Buffer {
         let lines = self.lines.len().saturating_sub(self.series.len());
         self.memory
             .set(facts.map(fact_bytes).sum::<usize>() + lines * LINE_BYTES);
+        error.map(String::from)
     }
 
     /// Describes the last poll of each target.
@@ -433,6 +460,12 @@ impl Buffer {
 
     /// Ends all series.
     pub(crate) fn withdraw(&mut self, bus: &Bus) {
+        // A listener has accepted its samples. A new counter takes two publications.
+        for _ in 0..2 {
+            if self.spec.is_listener() && self.series.has_waiting() {
+                self.publish(bus, None);
+            }
+        }
         // The next poller may already have samples. Those must not be older than the end, which
         // therefore comes directly after this node's last sample.
         let time = (!self.is_handed_over).then(|| self.end_time());

@@ -36,6 +36,10 @@ const LABELS_BYTES_BASE: usize = 1 << 20;
 const ENDED_PER_SERIES: usize = 4;
 /// How long a sample with its own time is the value of its series.
 const LOOKBACK: Duration = Duration::from_millis(peermon_promql::LOOKBACK.unsigned_abs());
+/// The samples that a listener keeps between two publications, besides the latest one of each series. One series gets
+/// no more than [`RESOLUTION`] allows.
+const EARLIER_MAX: usize = 20_000;
+const EARLIER_PER_SERIES_MAX: usize = 999;
 const DEFAULT_HELP: &str = "Reported by a source.";
 
 /// Stands for the key of a series within one [`Table`]. The hash function has a random key, so a
@@ -49,7 +53,7 @@ pub(crate) struct Table {
     /// so they all read memory sequentially.
     entries: IndexMap<KeyHash, Entry>,
     position: Position,
-    /// The samples of the current poll that precede those in `entries`, oldest first. Each counts as a series.
+    /// The unpublished samples that precede those in `entries`, oldest first. In a poll, each counts as a series.
     earlier: HashMap<KeyHash, Vec<(Timestamp, f64)>>,
     /// Whether a series with its own times also ends when a poll lacks it.
     tracks_staleness: bool,
@@ -119,10 +123,10 @@ struct Usage {
     series: usize,
     /// With the names and help texts.
     labels_bytes: usize,
+    /// A listener's samples in [`Table::earlier`].
+    earlier: usize,
     /// The series of a poll for which the node had no room.
     refused: usize,
-    /// Why it had none.
-    shortage: Option<Error>,
 }
 
 /// Registers series on the bus.
@@ -229,11 +233,6 @@ impl Table {
         self.entries.contains_key(&hash)
     }
 
-    /// Returns why the node had no room for some series of the current poll.
-    pub(super) fn shortage(&self) -> Option<&Error> {
-        self.used.shortage.as_ref()
-    }
-
     /// Fails if a sample of this series would exceed a limit.
     pub(super) fn check_room(&self, key: &SeriesKey, hash: KeyHash) -> Result<(), Refusal> {
         if !self.is_full() || self.is_counted(self.entries.get(&hash)) {
@@ -293,7 +292,10 @@ impl Table {
             let waiting = waiting.and_then(|entry| Some((entry.time?, entry.value)));
             let waiting = waiting.ok_or_else(|| skipped("it repeats an earlier series"))?;
             if self.is_full() {
-                return Err(skipped("it has too many samples; raise `series_max`"));
+                return Err(Refusal::Limit(format!(
+                    "{:.60} has too many samples; raise `series_max`",
+                    key.metric
+                )));
             }
             self.used.labels_bytes += self.reserve(&key, &sample.help)?;
             self.used.series += 1;
@@ -307,13 +309,16 @@ impl Table {
             (None, None) => Previous::Nothing,
         };
 
+        if update.repeats(previous) {
+            return Ok(());
+        }
         let change = update
             .apply(previous, sample.kind, sample.value)
             .map_err(|error| Refusal::invalid(&key.metric, error))?;
         if let Some(warning) = change.warning {
             warnings.add(&format!("{:.60}: {warning}", key.metric));
         }
-        let is_relative = matches!((update, sample.kind), (Update::Add(_), Kind::Gauge));
+        let is_relative = update.is_change() && sample.kind == Kind::Gauge;
         if is_relative && matches!(previous, Previous::Nothing) && self.has_forgotten_gauge {
             warnings.add(&format!(
                 "{:.60} may have had an earlier value, but changes from 0; send an absolute value",
@@ -330,6 +335,14 @@ impl Table {
             self.used.labels_bytes += labels_bytes;
         }
         let is_listener = self.is_listener();
+        let overflow = (is_listener
+            && !update.is_change()
+            && !self.keep_waiting(hash, sample))
+        .then(|| {
+            skipped(
+                "it has over 1000 samples a second, or the source 20000; only the latest is kept",
+            )
+        });
         let ended = self.ended.remove(&hash);
         let entry = self.entries.entry(hash).or_insert_with(|| Entry {
             identity: Identity::New(Box::new(key)),
@@ -351,7 +364,36 @@ impl Table {
         }
         entry.set(change.state.value, sample.time);
         entry.has_own_time = sample.has_own_time;
-        Ok(())
+        overflow.map_or(Ok(()), Err)
+    }
+
+    /// Keeps a listener's unpublished sample that `next` is about to replace. Returns `false` if there is no room for it.
+    fn keep_waiting(&mut self, hash: KeyHash, next: &Sample) -> bool {
+        let waiting = self.entries.get(&hash).filter(|entry| {
+            let is_repeat = next.time.is_some()
+                && (entry.time, entry.value.to_bits()) == (next.time, next.value.to_bits());
+            // A counter that begins stays at its baseline for a second.
+            let has_baseline = entry.running.as_ref().is_some_and(|r| r.baseline.is_some());
+            entry.published.is_none() && !is_repeat && !has_baseline
+        });
+        let Some(entry) = waiting else {
+            return true;
+        };
+        if self.used.earlier >= EARLIER_MAX {
+            return false;
+        }
+        let earlier = self.earlier.entry(hash).or_default();
+        let has_room = earlier.len() < EARLIER_PER_SERIES_MAX;
+        if has_room {
+            earlier.push((entry.time.unwrap_or_else(peermon_runtime::now), entry.value));
+            self.used.earlier += 1;
+        }
+        has_room
+    }
+
+    /// Returns whether a sample has not been published.
+    pub(super) fn has_waiting(&self) -> bool {
+        self.entries.values().any(|entry| entry.published.is_none())
     }
 
     /// Pays for a new series, takes its help text, and returns its size.
@@ -361,10 +403,7 @@ impl Table {
             self.has_reserved = true;
             let total = self.used.labels_bytes + bytes;
             if let Err(error) = bus.reserve(&self.registrar.share, self.used.series + 1, total) {
-                if !self.is_listener() {
-                    self.used.refused += 1;
-                    self.used.shortage = Some(error.clone());
-                }
+                self.used.refused += usize::from(!self.is_listener());
                 return Err(Refusal::Memory(error));
             }
         }
@@ -393,17 +432,44 @@ impl Table {
         }
     }
 
-    /// Ends the series that have had no sample for `ttl`, and adds the waiting samples to `outbox`.
-    pub(super) fn publish(
+    /// Ends the series that a whole poll lacks, and registers its new ones.
+    ///
+    /// Fails if the bus has no room for one, or if they come too fast. Those that it has taken do not count as new
+    /// in the next poll, so a large target gets in after some polls.
+    pub(super) fn admit(
+        &mut self,
+        bus: &Bus,
+        time: Timestamp,
+        warnings: &mut Warnings,
+    ) -> Result<(), Error> {
+        self.expire(
+            &mut Outbox::new(bus),
+            time.whole_millis(),
+            Duration::ZERO,
+            warnings,
+        );
+        for entry in self
+            .entries
+            .values_mut()
+            .filter(|entry| entry.published.is_none())
+        {
+            // Another refusal concerns only its series, and is reported with the samples.
+            if let Err(limit @ Error::TooMany(_)) = self.registrar.identify(bus, entry) {
+                return Err(limit);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the series that have had no sample for `ttl`.
+    fn expire(
         &mut self,
         outbox: &mut Outbox<'_>,
         time: Timestamp,
         ttl: Duration,
         warnings: &mut Warnings,
     ) {
-        let time = time.whole_millis();
         let now = Instant::now();
-        let bus = outbox.bus;
         let count = outbox.points.len();
         let expired = self.entries.extract_if(.., |_, entry| {
             if entry.published.is_none() {
@@ -422,10 +488,25 @@ impl Table {
             // New series may need the room or the keys of those that have ended.
             outbox.flush();
         }
+    }
 
+    /// Ends the series that have had no sample for `ttl`, and adds the waiting samples to `outbox`.
+    pub(super) fn publish(
+        &mut self,
+        outbox: &mut Outbox<'_>,
+        time: Timestamp,
+        ttl: Duration,
+        warnings: &mut Warnings,
+    ) {
+        let time = time.whole_millis();
+        self.expire(outbox, time, ttl, warnings);
+
+        let now = Instant::now();
+        let bus = outbox.bus;
         let points = &mut outbox.points;
         points.reserve(self.entries.len());
         let mut earlier = std::mem::take(&mut self.earlier);
+        self.used.earlier = 0;
         let refused = self.entries.extract_if(.., |hash, entry| {
             if entry.published.is_some() {
                 return false;
@@ -441,6 +522,11 @@ impl Table {
             let Some(series) = self.registrar.register(bus, entry, warnings) else {
                 return true;
             };
+            if !earlier.is_empty() {
+                for (time, value) in earlier.remove(hash).unwrap_or_default() {
+                    points.push(entry.point(Arc::clone(&series), time, value));
+                }
+            }
             if entry.take_points(series, time, is_new, points) {
                 entry.published = Some(now);
             }
@@ -751,22 +837,11 @@ impl Registrar {
         entry: &mut Entry,
         warnings: &mut Warnings,
     ) -> Option<Arc<Series>> {
-        let is_listener = self.share.producer.is_untrusted();
-        if let Identity::New(key) = &entry.identity {
-            let register =
-                |key| bus.register_in(&self.share, self.series_max, self.spec(key, entry));
-            let result = match register(SeriesKey::clone(key)) {
-                Err(Error::Conflict(_)) if is_listener => {
-                    register(SeriesKey::clone(key).with_label(PUSHED_BY, &self.source))
-                }
-                result => result,
-            };
-            let series = result.inspect_err(|e| warnings.add(&e.to_string())).ok()?;
-            entry.identity = Identity::Registered(series);
-        }
-
+        self.identify(bus, entry)
+            .inspect_err(|e| warnings.add(&e.to_string()))
+            .ok()?;
         let series = Arc::clone(entry.series()?);
-        if is_listener && series.key.labels.contains_key(PUSHED_BY) {
+        if self.share.producer.is_untrusted() && series.key.labels.contains_key(PUSHED_BY) {
             warnings.add(&format!(
                 "{:.60} is also a metric of another producer, so it gets the label {PUSHED_BY} and \
                  alert rules ignore it; choose another name",
@@ -774,6 +849,22 @@ impl Registrar {
             ));
         }
         Some(series)
+    }
+
+    /// Registers the series of an entry that has none.
+    fn identify(&self, bus: &Bus, entry: &mut Entry) -> Result<(), Error> {
+        let Identity::New(key) = &entry.identity else {
+            return Ok(());
+        };
+        let register = |key| bus.register_in(&self.share, self.series_max, self.spec(key, entry));
+        let series = match register(SeriesKey::clone(key)) {
+            Err(Error::Conflict(_)) if self.share.producer.is_untrusted() => {
+                register(SeriesKey::clone(key).with_label(PUSHED_BY, &self.source))
+            }
+            result => result,
+        };
+        entry.identity = Identity::Registered(series?);
+        Ok(())
     }
 
     fn spec(&self, key: SeriesKey, entry: &Entry) -> SeriesSpec {

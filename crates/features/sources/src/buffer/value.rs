@@ -18,6 +18,8 @@ pub(crate) enum Update {
     SetBase,
     /// A change. It has the length of the time in which the change happened, if that is known.
     Add(Option<Duration>),
+    /// The change within a period. It counts once if the sender repeats it.
+    Delta(Period),
     /// A total that the sender keeps.
     Total {
         period: Period,
@@ -29,7 +31,7 @@ pub(crate) enum Update {
 }
 
 /// The time that a sender's total covers, on the sender's clock.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Period {
     /// When the total was zero, if the sender says so.
     pub(crate) start: Option<Timestamp>,
@@ -92,6 +94,21 @@ pub(super) enum ValueError {
 }
 
 impl Update {
+    /// Returns whether the value is added to the previous one.
+    pub(super) fn is_change(self) -> bool {
+        matches!(self, Update::Add(_) | Update::Delta(_))
+    }
+
+    /// Returns whether this is the last delta of the series once more.
+    pub(super) fn repeats(self, previous: Previous<'_>) -> bool {
+        let (Update::Delta(period), Previous::Live(state) | Previous::Ended(state)) =
+            (self, previous)
+        else {
+            return false;
+        };
+        period.start.is_some() && state.period == Some(period)
+    }
+
     /// Applies a sample, or returns why it is refused.
     pub(super) fn apply(
         self,
@@ -111,7 +128,7 @@ impl Update {
                 kind,
                 // The bits of a sender's NaN could be those that end a series.
                 value: if value.is_nan() { f64::NAN } else { value },
-                is_base: matches!(self, Update::SetBase | Update::Add(_)),
+                is_base: self.is_change() || matches!(self, Update::SetBase),
                 period: None,
                 last_reset: None,
             },
@@ -121,6 +138,11 @@ impl Update {
         match self {
             Update::Set | Update::SetBase | Update::End => Ok(change),
             Update::Add(duration) => change.added_to(previous, duration),
+            Update::Delta(period) => {
+                let mut change = change.added_to(previous, period.duration())?;
+                change.state.period = Some(period);
+                Ok(change)
+            }
             Update::Total {
                 period,
                 is_sender_known,

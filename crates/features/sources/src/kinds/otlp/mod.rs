@@ -38,10 +38,11 @@ pub(crate) const KIND: Kind = Kind {
     build: |spec| Ok(Box::new(spec.options::<Otlp>()?)),
 };
 
-/// The size of a request, before and after decompression. Decoding can take 25 times as much.
-const BODY_BYTES_MAX: usize = 2 << 20;
+/// The size of a request, before and after decompression. It is gRPC's default, within which a
+/// Collector's batches stay. Decoding can take 25 times as much.
+const BODY_BYTES_MAX: usize = 4 << 20;
 /// The size of all requests that are being received. Senders of further ones are asked to retry.
-const BODIES_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
+const BODIES_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
 /// The read buffer of a connection, which must fit the headers.
 const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// Further connections wait in the kernel's queue.
@@ -111,7 +112,9 @@ async fn respond(
     let given = content_type.and_then(|value| Encoding::of(value.to_str().ok()?));
     let encoding = given.unwrap_or(Encoding::Protobuf);
     let body = read_body(request, given, &receiver.budget).await;
+    let admission = admit(env).await;
     let result = body.and_then(|body| {
+        admission?;
         translate::read_request(env, &mut receiver.senders.lock(), encoding, &body)
             .map_err(|error| (StatusCode::BAD_REQUEST, format!("invalid OTLP: {error}")))
     });
@@ -136,6 +139,15 @@ async fn respond(
     let content_type = HeaderValue::from_static(encoding.content_type());
     response.headers_mut().insert(CONTENT_TYPE, content_type);
     Ok(response)
+}
+
+/// Fails with a status after which the sender tries again, if the daemon cannot store samples now.
+async fn admit(env: &Env) -> Result<(), HttpError> {
+    let Some(cx) = env.context() else {
+        return Ok(());
+    };
+    let admitted = cx.admit_samples(&env.spec().producer(), 0).await;
+    admitted.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
 }
 
 async fn read_body(

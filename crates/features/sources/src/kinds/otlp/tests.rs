@@ -81,11 +81,6 @@ fn points_become_series() {
             ],
         ),
         (
-            "exponentialHistogram",
-            json!({"count": 2}),
-            &[r#"{"a.é_count"} 2"#],
-        ),
-        (
             "summary",
             json!({"count": 2, "sum": 3, "quantileValues": [{"quantile": 0.5, "value": 1}]}),
             &[
@@ -100,6 +95,25 @@ fn points_become_series() {
         let expected = Vec::from_iter(expected.iter().map(|line| format!("here {line}")));
         assert_eq!((lines(&test), test.warnings), (expected, Vec::new()));
     }
+}
+
+#[test]
+fn buckets_of_an_exponential_histogram_are_refused() {
+    let metric = json!({"name": "a", "exponentialHistogram": {"dataPoints": [{"count": 2}]}});
+    let test = send([request(&json!({}), &json!({}), &metric)]);
+    assert_eq!(lines(&test), ["here a_count 2"]);
+    assert!(test.warnings[0].contains("explicit_bucket_histogram"));
+}
+
+#[test]
+fn delta_that_is_sent_again_counts_once() {
+    let test = send([1, 1, 2, 2, 3].map(|second: u64| {
+        let [start, end] = [second, second + 1].map(|time| time * 1_000_000_000);
+        let point = json!({"asInt": 5, "startTimeUnixNano": start, "timeUnixNano": end});
+        let sum = json!({"isMonotonic": true, "aggregationTemporality": 1, "dataPoints": [point]});
+        request(&json!({}), &json!({}), &json!({"name": "a", "sum": sum}))
+    }));
+    assert_eq!(lines(&test), ["here a 15"]);
 }
 
 #[test]

@@ -13,11 +13,16 @@ use peermon_otlp::{
     NO_RECORDED_VALUE, NumberPoint, Quantile, Rejected, ResourceMetrics, ScopeMetrics,
     SummaryPoint, Times,
 };
+use std::time::Duration;
 
 /// The buckets or quantiles of one point.
 const BUCKETS_MAX: usize = 512;
 /// The memory of the names and labels that are copied to each sample of a metric.
 const COMMON_BYTES_MAX: usize = 8 << 10;
+/// A point keeps its own time, by which two nodes that both get it count it once, if that is this close to its arrival.
+/// Otherwise the sender's clock may be wrong, and the point would be in no rule's window.
+const LAG_MAX: Duration = Duration::from_secs(30);
+const LEAD_MAX: Duration = Duration::from_secs(2);
 
 /// Records the samples of a request, and returns what was refused.
 ///
@@ -75,6 +80,11 @@ enum PointError {
     BucketMismatch,
     #[error("it has too many quantiles")]
     TooManyQuantiles,
+    #[error(
+        "only the count and the sum of an exponential histogram are stored; set \
+         OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION to explicit_bucket_histogram"
+    )]
+    Exponential,
 }
 
 /// One of the samples of a data point.
@@ -162,7 +172,7 @@ impl Reader<'_> {
                 let update = if point.flags & NO_RECORDED_VALUE != 0 {
                     Update::End
                 } else if data.aggregation_temporality == DELTA {
-                    Update::Add(period.duration())
+                    Update::Delta(period)
                 } else {
                     let is_sender_known = self.senders.has_exported(origin.scope, period.end);
                     Update::Total {
@@ -170,15 +180,30 @@ impl Reader<'_> {
                         is_sender_known,
                     }
                 };
-                if let Err(refusal) = self.record(origin, &metric, point, update) {
+                let time = self.time(period);
+                if let Err(refusal) = self.record(origin, &metric, point, update, time) {
                     self.senders.forget(origin.scope);
-                    let rejected = self.rejected.get_or_insert_default();
-                    rejected.rejected_data_points += 1;
-                    rejected.error_message = refusal.to_string();
+                    self.reject(&refusal);
+                } else if metric.exponential_histogram.is_some() {
+                    self.reject(&Refusal::invalid(&metric.name, PointError::Exponential));
                 }
             }
         }
         Ok(())
+    }
+
+    fn reject(&mut self, refusal: &Refusal) {
+        let rejected = self.rejected.get_or_insert_default();
+        rejected.rejected_data_points += 1;
+        rejected.error_message = refusal.to_string();
+    }
+
+    fn time(&self, period: Period) -> Timestamp {
+        let plausible = self.arrival - LAG_MAX..=self.arrival + LEAD_MAX;
+        match plausible.contains(&period.end) {
+            true => period.end,
+            false => self.arrival,
+        }
     }
 
     /// Records the parts of a point, and returns the last refusal.
@@ -188,6 +213,7 @@ impl Reader<'_> {
         metric: &Metric,
         point: Point,
         update: Update,
+        time: Timestamp,
     ) -> Result<(), Refusal> {
         let parts = point
             .parts
@@ -210,7 +236,10 @@ impl Reader<'_> {
                 (_, Some(value)) => (update, value),
             };
             let sample = part.sample(metric, labels.clone(), value);
-            let sample = self.sent_by(origin.sender, sample);
+            let sample = Sample {
+                time: Some(time),
+                ..self.sent_by(origin.sender, sample)
+            };
             refusal = self.env.record(sample, update).err().or(refusal);
             result = Ok(());
         }

@@ -1,11 +1,17 @@
 //! Publishes application metrics.
 
+mod saved;
+
+use parking_lot::Mutex;
 use peermon_api::channels::{Push, PushSample, Pushed};
 use peermon_api::{Caller, Error, Role};
 use peermon_model::Principal;
 use peermon_model::names::{self, NAME_BYTES_MAX, NODE_JOB, PUSHED_BY, Quoted};
 use peermon_model::{Kind, Point, SeriesKey, Timestamp, Unit, float};
 use peermon_runtime::{Bus, Context, SeriesSpec};
+use saved::Saver;
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// These bound the memory of one series.
@@ -14,13 +20,32 @@ const LABEL_BYTES_MAX: usize = 512;
 const HELP_BYTES_MAX: usize = 256;
 const DEFAULT_TTL: Duration = Duration::from_mins(5);
 const DEFAULT_HELP: &str = "Pushed metric.";
+/// The least time between two samples of a series that history can tell apart.
+const RESOLUTION: Duration = Duration::from_millis(1);
+/// How far the times of a burst may be ahead of the clock. The request waits for them, within its time limit.
+const LEAD_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) fn start(cx: &Context) {
-    cx.router.call(cx, push);
+    let pushes = Arc::new(Pushes {
+        cx: cx.clone(),
+        saver: Saver::start(cx),
+        publishing: Mutex::default(),
+    });
+    cx.router.call(&pushes, push);
 }
 
-async fn push(cx: Context, caller: Caller, request: Push) -> Result<Pushed, Error> {
+struct Pushes {
+    cx: Context,
+    saver: Arc<Saver>,
+    /// Locked while samples get their times and are published.
+    publishing: Mutex<()>,
+}
+
+async fn push(pushes: Arc<Pushes>, caller: Caller, request: Push) -> Result<Pushed, Error> {
+    let cx = &pushes.cx;
     let ttl = peermon_channel::seconds("ttl", request.ttl).map_err(Error::BadRequest)?;
+    let total = request.samples.len();
+    cx.admit_samples(&caller.principal, total).await?;
     let publisher = Publisher {
         bus: &cx.bus,
         producer: caller.principal.clone(),
@@ -30,7 +55,6 @@ async fn push(cx: Context, caller: Caller, request: Push) -> Result<Pushed, Erro
         ttl: ttl.unwrap_or(DEFAULT_TTL),
     };
 
-    let total = request.samples.len();
     let mut points = Vec::with_capacity(total);
     let mut first_error = None;
     for sample in request.samples {
@@ -44,18 +68,30 @@ async fn push(cx: Context, caller: Caller, request: Push) -> Result<Pushed, Erro
         }
     }
 
-    let mut accepted = points.len();
+    let mut accepted = 0;
+    let mut last = publisher.time;
     // A series with a short lifetime can end between its registration and its sample.
     while !points.is_empty() {
+        let _publishing = pushes.publishing.lock();
+        if let Err(error) = publisher.set_times(&mut points) {
+            first_error.get_or_insert(error);
+        }
+        last = points.iter().map(|point| point.time).fold(last, Ord::max);
+        accepted += points.len();
         for point in cx.bus.publish(std::mem::take(&mut points)) {
+            accepted -= 1;
             match publisher.register_again(&point) {
                 Ok(point) => points.push(point),
-                Err(error) => {
-                    first_error.get_or_insert(error);
-                    accepted -= 1;
-                }
+                Err(error) => drop(first_error.get_or_insert(error)),
             }
         }
+    }
+    pushes.saver.note_change();
+
+    // A query that follows the answer must see all samples.
+    let lead = last.since(peermon_runtime::now());
+    if !lead.is_zero() {
+        tokio::time::sleep(lead.min(LEAD_MAX)).await;
     }
 
     let Some(mut error) = first_error else {
@@ -128,10 +164,42 @@ impl Publisher<'_> {
         };
         Ok(Point {
             series: self.bus.register(&self.producer, spec)?,
-            // The series' end marker is later than the start of the request.
-            time: peermon_runtime::now(),
-            value: point.value,
+            ..*point
         })
+    }
+
+    /// Gives each sample the present time, or else the first one after the previous sample of its series. Removes those
+    /// that would be too far ahead.
+    fn set_times(&self, points: &mut Vec<Point>) -> Result<(), Error> {
+        let now = peermon_runtime::now().whole_millis();
+        let mut previous = HashMap::with_capacity(points.len());
+        let mut result = Ok(());
+        points.retain_mut(|point| {
+            let id = point.series.id;
+            // A sample that is even further ahead is from before the clock stepped back.
+            let published = || self.bus.latest_time(id).filter(|time| *time <= now + LEAD_MAX);
+            let previous = previous.entry(id).or_insert_with(published);
+            point.time = previous.map_or(now, |time| now.max(time + RESOLUTION));
+            if point.time <= now + LEAD_MAX {
+                *previous = Some(point.time);
+                return true;
+            }
+            if result.is_ok() {
+                result = Err(Error::TooMany(format!(
+                    "{} gets more than 1000 samples a second, or 5000 at once; send fewer in each request",
+                    point.series.key
+                )));
+            }
+            false
+        });
+
+        // A series must not end before its last sample.
+        for (id, time) in previous {
+            if let Some(time) = time.filter(|time| *time > now) {
+                self.bus.renew(vec![id], self.ttl + time.since(now));
+            }
+        }
+        result
     }
 
     fn check_name(&self, name: &str) -> Result<(), Error> {
