@@ -1,5 +1,6 @@
 //! Tests of the `peermon` executable. They are one binary, so that they are linked once.
 
+mod accepted;
 mod access;
 mod admin;
 mod alerts;
@@ -16,6 +17,7 @@ mod health;
 mod history;
 mod modules;
 mod netns;
+mod past;
 mod paths;
 mod peers;
 mod placement;

@@ -142,9 +142,18 @@ impl SettingsMap {
     /// Unknown fields are ignored, and values that this version cannot decode are skipped.
     /// `peermon status` shows both, provided that the caller lists them again after each change.
     pub fn list<T: DeserializeOwned>(&self, prefix: SettingKey<T>) -> BTreeMap<String, T> {
+        self.list_from(prefix, "")
+    }
+
+    /// Like [`SettingsMap::list`], without the names that precede `first`.
+    pub fn list_from<T: DeserializeOwned>(
+        &self,
+        prefix: SettingKey<T>,
+        first: &str,
+    ) -> BTreeMap<String, T> {
         let prefix = prefix.as_str();
         let mut values = BTreeMap::new();
-        for (key, _) in self.0.range(prefix.to_string()..) {
+        for (key, _) in self.0.range(format!("{prefix}{first}")..) {
             let Some(name) = key.strip_prefix(prefix) else {
                 break;
             };

@@ -151,6 +151,7 @@ impl Runner {
                         via,
                         Forget {
                             node: node_name(node),
+                            without_history: true,
                         },
                     )
                     .await?,
@@ -169,6 +170,7 @@ impl Runner {
                             nodes: None,
                             start: None,
                             comment: "maintenance".into(),
+                            annotations: Default::default(),
                             created_by: None,
                             copy_of: None,
                         },
@@ -261,6 +263,7 @@ impl Runner {
         let request = ApplySources {
             sources: file.sources,
             site_labels: None,
+            file: None,
             prune: false,
             replace: true,
             dry_run: false,

@@ -31,6 +31,17 @@ impl HistorySource {
     }
 }
 
+/// Asks whether a member that is not running has history of which no running node has a copy.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct IsOnlyCopy(pub peermon_model::NodeId);
+
+impl Call for IsOnlyCopy {
+    type Response = bool;
+    const ROUTE: Route = Route::peer("history/is-only-copy")
+        .costly()
+        .timeout(QUERY_TIMEOUT);
+}
+
 /// A node whose own store could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnansweredNode {
@@ -44,6 +55,13 @@ pub struct UnansweredNode {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Vec<f64>>)]
     pub unknown: Vec<[Timestamp; 2]>,
+}
+
+impl UnansweredNode {
+    /// Returns whether the answer may lack some of its data.
+    pub fn is_partial(&self) -> bool {
+        self.covered_by.is_empty() || !self.unknown.is_empty()
+    }
 }
 
 /// A period for which the history lacks samples that a query may select. They were deleted, or could not be written.

@@ -18,10 +18,19 @@ pub const ROSTER: SettingKey<peermon_model::RosterEntry> = SettingKey::new("memb
 /// The last installations of each ephemeral machine that was re-imaged, by its name and oldest first.
 pub const INSTALLATIONS: SettingKey<Vec<peermon_model::FormerInstallation>> =
     SettingKey::new("installations/");
+/// The labels that nodes had before a change or their removal, by [`peermon_model::FormerLabels::key`].
+pub const FORMER_LABELS: SettingKey<peermon_model::FormerLabels> =
+    SettingKey::new("former-labels/");
 
 /// Returns whether a key is part of the roster, which administrator nodes keep by themselves.
 pub fn is_in_roster(key: &str) -> bool {
-    key.starts_with(ROSTER.as_str()) || key.starts_with(INSTALLATIONS.as_str())
+    [
+        ROSTER.as_str(),
+        INSTALLATIONS.as_str(),
+        FORMER_LABELS.as_str(),
+    ]
+    .iter()
+    .any(|prefix| key.starts_with(prefix))
 }
 
 /// The start of the keys of the silences that administrators create.

@@ -49,6 +49,7 @@ mod secret;
 mod selector;
 mod series;
 mod snapshot;
+pub mod text;
 mod time;
 mod timestamp;
 mod token_bucket;
@@ -77,7 +78,7 @@ pub use probe::{Outcome, PeerFault, ProbeResult, Severity};
 pub use quantity::Quantiser;
 pub use record::{CustomVital, Extension, Finding, Notice, Record, Sequence};
 pub use registry::Registry;
-pub use roster::{FormerInstallation, Members, RosterEntry, Witness};
+pub use roster::{FormerInstallation, FormerLabels, Members, RosterEntry, Witness};
 pub use sample::{CollectorReport, LabelValues, Sample, Samples};
 pub use secret::Secret;
 pub use selector::{

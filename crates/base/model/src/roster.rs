@@ -56,6 +56,41 @@ pub struct Witness {
     pub time: crate::Timestamp,
 }
 
+/// The labels that queries attach to a node's samples from before some time.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FormerLabels {
+    /// The node.
+    pub id: NodeId,
+    /// Its name at that time.
+    pub name: String,
+    /// When it got other labels, or was removed.
+    pub until: crate::Timestamp,
+    /// The labels, including `zone`.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl FormerLabels {
+    /// Returns the labels that the roster's `entry` gives the node `id`.
+    pub fn of(id: NodeId, entry: &RosterEntry, until: crate::Timestamp) -> Option<FormerLabels> {
+        Some(FormerLabels {
+            id,
+            name: entry.name.clone(),
+            until: until.whole_millis(),
+            labels: entry.to_record(id)?.target_labels().to_map(),
+        })
+    }
+
+    /// Returns its key in the settings. The keys are in order of time.
+    pub fn key(&self) -> String {
+        format!("{}-{}", Self::first_key(self.until), self.id.short())
+    }
+
+    /// Returns a text that precedes exactly the keys of those that end at `time` or later.
+    pub fn first_key(time: crate::Timestamp) -> String {
+        format!("{:014}", time.as_millis().max(0))
+    }
+}
+
 impl Members {
     /// Returns the name that was last recorded or admitted for a node.
     pub fn name(&self, node: NodeId) -> Option<&str> {

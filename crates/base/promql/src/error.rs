@@ -15,6 +15,17 @@ pub enum Error {
     /// The data does not suit the query, as when a join matches several series.
     #[error("{0}")]
     Evaluation(String),
+    /// The query needs single samples for a time of which only rollups remain.
+    #[error(
+        "{subject} needs single samples, and only rollups remain of part of this period; {}",
+        period_advice(*since)
+    )]
+    NeedsSamples {
+        /// The function or subquery.
+        subject: String,
+        /// The time after which there are samples, if that is known.
+        since: Option<crate::Millis>,
+    },
     /// The query needs more memory or work than its [`Budget`](crate::Budget) has.
     #[error("{0}")]
     Limit(String),
@@ -24,6 +35,14 @@ pub enum Error {
     /// The [`Storage`](crate::Storage) failed.
     #[error("{0}")]
     Storage(String),
+}
+
+fn period_advice(since: Option<crate::Millis>) -> String {
+    let next_minute = |time: crate::Millis| peermon_model::Timestamp::from_millis(time + 59_999);
+    match since.and_then(|time| next_minute(time).to_utc()) {
+        Some(utc) => format!("it works for the time since {}", utc.strftime("%F %R UTC")),
+        None => "it works within history.retention.raw".into(),
+    }
 }
 
 impl From<peermon_model::LabelsTooLarge> for Error {

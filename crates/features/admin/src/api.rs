@@ -301,6 +301,9 @@ impl Call for RevokeAdministrator {
 pub struct Forget {
     /// A name, or at least 4 digits of an ID.
     pub node: String,
+    /// Whether to remove it even if no running node has a copy of its history.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_history: bool,
 }
 
 impl Call for Forget {

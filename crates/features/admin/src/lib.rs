@@ -9,6 +9,7 @@ mod agent;
 pub mod api;
 mod config;
 mod drain;
+mod former_labels;
 mod invitations;
 mod join;
 mod members;

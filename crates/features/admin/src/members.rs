@@ -6,8 +6,10 @@ use crate::api::{
 };
 use crate::state::State;
 use crate::{Admin, sync};
-use peermon_api::statement::{FORGOTTEN, ROSTER};
+use peermon_api::history::IsOnlyCopy;
+use peermon_api::statement::{FORGOTTEN, FORMER_LABELS, ROSTER};
 use peermon_api::{Caller, Error};
+use peermon_model::FormerLabels;
 use peermon_model::{Members, NodeId};
 use peermon_runtime::{is_live, now};
 use peermon_settings::{
@@ -347,9 +349,30 @@ async fn forget(admin: Admin, caller: Caller, request: Forget) -> Result<Vec<Str
         )));
     }
 
+    if !request.without_history {
+        for node in &nodes {
+            require_copy(&admin, node).await?;
+        }
+    }
+
     let records = nodes.iter().map(|node| &node.record);
     let gone = records.map(|r| (r.id, r.name.to_string(), r.incarnation.0));
     admin.cx.edit(&caller, &request, &gone.collect()).await
+}
+
+/// Fails if the node's history would be missing from answers, which would no longer warn of that.
+async fn require_copy(admin: &Admin, node: &peermon_model::NodeEntry) -> Result<(), Error> {
+    let request = IsOnlyCopy(node.record.id);
+    match admin.cx.peer_call(admin.cx.host.id(), &request).await {
+        Ok(true) => Err(Error::Conflict(format!(
+            "no running node has a copy of the history of {name}; start {name} or a node that has a \
+             copy, or give that history up with `peermon nodes remove {name} --delete-history`",
+            name = node.record.name
+        ))),
+        // A daemon can be built without history.
+        Ok(false) | Err(Error::NotFound(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 impl Edit for Forget {
@@ -373,6 +396,13 @@ impl Edit for Forget {
             let expires = draft.time() + DEPARTURE_GRACE;
             draft.set_until(format!("{FORGOTTEN}{id}"), &last, Some(expires))?;
             draft.delete(format!("{ROSTER}{id}"))?;
+            // The labels of a replaced installation have already been recorded, if they differ.
+            let entry = members.recorded.get(id);
+            let entry = entry.filter(|entry| entry.replaced_by.is_none());
+            let former = entry.and_then(|entry| FormerLabels::of(*id, entry, draft.time()));
+            if let Some(former) = former.filter(|former| !former.labels.is_empty()) {
+                draft.set_until(format!("{FORMER_LABELS}{}", former.key()), &former, None)?;
+            }
             names.push(format!("{name} ({})", id.short()));
         }
         draft.describe("forget", names.join(", "));

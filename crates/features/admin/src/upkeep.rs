@@ -3,7 +3,7 @@
 //! Any of them may do so, and the results merge. They take turns only to avoid duplicate work.
 
 use crate::api::Forget;
-use crate::{Admin, State, invitations, random, sync};
+use crate::{Admin, State, former_labels, invitations, random, sync};
 use peermon_api::statement::INSTALLATIONS;
 use peermon_api::statement::{FORGOTTEN, ROSTER};
 use peermon_model::{
@@ -98,6 +98,8 @@ async fn forget_absent(admin: Admin) {
                     .cx
                     .call(&Forget {
                         node: node.record.id.to_string(),
+                        // No answer counts on the history of an ephemeral node that is off.
+                        without_history: true,
                     })
                     .await
                 {
@@ -144,6 +146,7 @@ fn roster_statements(admin: &Admin) -> Vec<Statement> {
     let former = Vec::from_iter(changes.iter().filter_map(|(id, entry)| {
         record_installation(admin, &state, &table, *id, entry.as_ref()?)
     }));
+    let labels = former_labels::statements(&state, &table, &changes, now);
     let statements = changes.into_iter().map(|(id, entry)| {
         let is_replaced = entry.as_ref().is_some_and(|e| e.replaced_by.is_some());
         let expires = is_replaced.then_some(now + DEPARTURE_GRACE);
@@ -152,7 +155,7 @@ fn roster_statements(admin: &Admin) -> Vec<Statement> {
             .replica
             .set(format!("{ROSTER}{id}"), value, expires, now)
     });
-    statements.flatten().chain(former).collect()
+    statements.flatten().chain(former).chain(labels).collect()
 }
 
 /// Notes that an ephemeral node has been replaced. Its holders may be off, which causes no warning, so queries must know what

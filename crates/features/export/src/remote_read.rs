@@ -102,10 +102,17 @@ async fn select(cx: &Context, caller: &Caller, query: ReadQuery) -> Result<Vec<R
         selection => selection?,
     };
     // The protocol has no way to mark a result as partial.
-    cx.count(
-        "export.remote_read.unanswered_nodes",
-        selection.unanswered.len() as u64,
-    );
+    if let Some(entry) = selection.unanswered.iter().find(|one| one.is_partial()) {
+        return Err(Error::Unavailable(format!(
+            "the answer would be incomplete: {} did not answer ({}), and no running node has all of its history",
+            entry.node, entry.error
+        )));
+    }
+    if let Some(gap) = selection.gap {
+        return Err(Error::Conflict(format!(
+            "the answer would be incomplete: {gap}"
+        )));
+    }
     Ok(selection.series.into_iter().map(Into::into).collect())
 }
 

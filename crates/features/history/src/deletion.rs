@@ -5,11 +5,11 @@
 use crate::api::{DeleteHistory, RecordedHistory, RecordedHistoryQuery};
 use crate::replication::ring;
 use crate::store::worker::Worker;
-use peermon_api::history::QUERY_TIMEOUT;
+use peermon_api::history::{IsOnlyCopy, QUERY_TIMEOUT};
 use peermon_api::statement::SettingKey;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::{JOB, UP};
-use peermon_model::{NodeId, Selector, Timestamp};
+use peermon_model::{NodeEntry, NodeId, Selector, Snapshot, Timestamp};
 use peermon_runtime::{Authority, Context, Draft, Edit, is_live, now};
 use peermon_storage::{Listing, SeriesFilter, Store};
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,8 @@ const DELETIONS: SettingKey<Deletion> = SettingKey::new("deleted-history/");
 /// How long a request waits for holders that are off.
 const LIFETIME: Duration = Duration::from_hours(90 * 24);
 const RETRY_PAUSE: Duration = Duration::from_secs(15);
+/// The time after its start within which a node has given its holders a page.
+const FIRST_COPY_TIME: Duration = Duration::from_secs(30);
 /// The shortest start of an ID that selects a node.
 const ID_DIGITS_MIN: usize = 4;
 /// The most installations that one request deletes.
@@ -49,6 +51,7 @@ pub(crate) fn start(cx: &Context, worker: &Worker) {
     cx.router.call(cx, describe);
     cx.router.call(cx, delete);
     cx.router.peer_call(worker, list_recorded);
+    cx.router.peer_call(cx, is_only_copy);
     if worker.is_enabled() {
         let state = (cx.clone(), worker.clone());
         cx.supervise("history deletion", &state, |(cx, worker)| {
@@ -89,6 +92,46 @@ async fn describe(
         }
     }
     Ok(by_id.into_values().collect())
+}
+
+async fn is_only_copy(cx: Context, _: NodeId, IsOnlyCopy(id): IsOnlyCopy) -> Result<bool, Error> {
+    let table = cx.host.table();
+    let makes_copies = |node: &&NodeEntry| ring::makes_copies(&node.record);
+    // Nobody expects a copy if this node or all the others have turned copies off.
+    let mut others = table.nodes.iter().filter(|node| node.record.id != id);
+    let author = table.node(&id).filter(makes_copies);
+    let Some(author) = author.filter(|_| others.any(|node| makes_copies(&node))) else {
+        return Ok(false);
+    };
+    if author.hidden || was_too_brief(&table, author) {
+        return Ok(false);
+    }
+
+    let request = ListRecorded {
+        node: id.to_string(),
+    };
+    let likely = ring::holders(&table, &[author.record.name.to_string()]);
+    for nodes in [likely, ring::live_nodes(&table)] {
+        let answers = cx.fan_out(nodes, &request).await.into_iter();
+        if answers
+            .flat_map(|(_, logs)| logs)
+            .any(|logs| !logs.is_empty())
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether a node has stopped before it could make copies, rather than lost its holders.
+fn was_too_brief(table: &Snapshot, author: &NodeEntry) -> bool {
+    // An incarnation is the time of a start.
+    let started = crate::timestamp(author.record.incarnation.0.into());
+    let mut others = table
+        .nodes
+        .iter()
+        .filter(|node| !node.hidden && node.record.name != author.record.name);
+    (now() - author.in_state).since(started) < FIRST_COPY_TIME && others.all(is_live)
 }
 
 async fn list_recorded(

@@ -101,10 +101,7 @@ fn remove_with_history(
 ) -> Result<(), Failure> {
     let logs = daemon.call(&RecordedHistoryQuery { node: node.into() })?;
     if logs.is_empty() {
-        return Err(Failure::new(format!(
-            "no running node has history that {node:?} recorded; it may already be deleted, or \
-             this is not the name or ID of one node"
-        )));
+        return remove_without_copy(node, args, daemon, output);
     }
     if logs.len() > 1 && logs.iter().any(|log| log.is_running) {
         let describe = |log: &RecordedHistory| {
@@ -138,7 +135,10 @@ fn remove_with_history(
             .call(&Revoke { node: node.into() })
             .map(|revoked| revoked.warnings),
         false => daemon
-            .call(&Forget { node: node.into() })
+            .call(&Forget {
+                node: node.into(),
+                without_history: true,
+            })
             .map(|_| Vec::new()),
     };
     let (outcome, warnings) = match removal {
@@ -159,6 +159,44 @@ fn remove_with_history(
     warnings
         .iter()
         .try_for_each(|warning| output.hint(&format!("warning: {warning}")))
+}
+
+/// Removes a member whose history only stopped nodes can have. They delete it when they return.
+fn remove_without_copy(
+    node: &str,
+    args: &RemoveArgs,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let mut members = daemon.call(&ListMembers {})?;
+    members.retain(|member| {
+        member.name == node || (node.len() >= 4 && member.id.to_string().starts_with(node))
+    });
+    if members.is_empty() {
+        return Err(Failure::new(format!(
+            "no running node has history that {node:?} recorded; it may already be deleted, or \
+             this is not the name or ID of one node"
+        )));
+    }
+    if !args.yes {
+        return Err(Failure::new(format!(
+            "no running node has the history of {node}, and nothing was changed; add --yes to \
+             give it up for good"
+        )));
+    }
+
+    if args.revoke {
+        daemon.call(&Revoke { node: node.into() })?;
+    } else {
+        daemon.call(&Forget {
+            node: node.into(),
+            without_history: true,
+        })?;
+    }
+    let nodes = members.iter().map(|member| member.id).collect();
+    daemon.call(&DeleteHistory { nodes })?;
+    let text = format!("Removed {node}, and gave up its history.");
+    output.result(args.json, &Vec::<RecordedHistory>::new(), &text)
 }
 
 /// Says what is lost with one history.
@@ -206,7 +244,11 @@ fn forget(
     let mut removed = Vec::new();
     let mut errors = Vec::new();
     for node in names {
-        match daemon.call(&Forget { node }) {
+        let request = Forget {
+            node,
+            without_history: false,
+        };
+        match daemon.call(&request) {
             Ok(nodes) => removed.extend(nodes),
             Err(error) => errors.push(error.to_string()),
         }

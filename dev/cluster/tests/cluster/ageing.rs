@@ -169,7 +169,14 @@ impl Site {
         if is_revoked {
             sim.call(via, Revoke { node }).await;
         } else {
-            sim.call(via, Forget { node }).await;
+            sim.call(
+                via,
+                Forget {
+                    node,
+                    without_history: false,
+                },
+            )
+            .await;
         }
         self.replacements += 1;
         sim.host(host).name = format!("new-{}", self.replacements);

@@ -6,7 +6,7 @@ use crate::oracle::{Bounds, Expected, FAILOVER, Oracle, identity, milliseconds};
 use crate::periods::Periods;
 use crate::record::{Answer, Labels, Listing, Points, Round};
 use crate::steps::Question;
-use crate::{FaultKind, NodeFault, Scenario, node_name};
+use crate::{FaultKind, Scenario};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -197,10 +197,7 @@ impl History<'_> {
                     .get("alertstate")
                     .is_some_and(|state| state == "firing")
             {
-                actual
-                    .entry(self.with_former_labels(report.scenario, labels))
-                    .or_default()
-                    .extend(points);
+                actual.entry(identity(labels)).or_default().extend(points);
             }
         }
 
@@ -232,20 +229,6 @@ impl History<'_> {
                 self.add(aspect, labels, time, Some(1.0), report);
             }
         }
-    }
-
-    /// Returns the identity of a series, with the label that its node had before it was removed. Queries attach
-    /// the present labels of a node, which is the known difference `node-labels-are-not-stored`.
-    fn with_former_labels(&self, scenario: &Scenario, labels: &Labels) -> Labels {
-        let mut labels = identity(labels);
-        let is_removed = scenario.ephemeral.iter().any(|node| {
-            labels.get("instance") == Some(&node_name(*node))
-                && scenario.has_fault(*node, NodeFault::Remove, self.round.time)
-        });
-        if is_removed && !labels.contains_key("alertname") {
-            labels.insert("ephemeral".into(), "true".into());
-        }
-        labels
     }
 
     /// Reports the first point of each stretch of wrong ones.

@@ -1,5 +1,6 @@
-//! Lists series without reading their samples.
+//! Lists series from the keys of pages.
 
+use super::scan::Hit;
 use super::{Scan, SeriesFilter, Snapshot};
 use crate::error::Result;
 use crate::page::key::metric_of;
@@ -21,6 +22,8 @@ pub struct Listing {
     pub(crate) from: i64,
     /// How much earlier a series that is rarely measured can have its last sample, in milliseconds.
     pub(crate) lookback: i64,
+    /// Unix milliseconds. Series that begin later are left out.
+    pub(crate) until: i64,
     /// The only log to list, if not all that the filter allows.
     pub(crate) only: Option<NodeId>,
     /// If set, only the pages of that log that arrived later are listed.
@@ -39,6 +42,7 @@ impl Listing {
             filter,
             from: i64::MIN,
             lookback: 0,
+            until: i64::MAX,
             only: None,
             after: None,
             logs: None,
@@ -56,6 +60,13 @@ impl Listing {
             lookback: lookback.as_millis() as i64,
             ..self
         }
+    }
+
+    /// Leaves out the series that begin after `end`, if one is given.
+    #[must_use]
+    pub fn until(self, end: Option<Timestamp>) -> Listing {
+        let until = end.map_or(i64::MAX, Timestamp::as_millis);
+        Listing { until, ..self }
     }
 
     /// Lists only the log of one author.
@@ -119,6 +130,9 @@ impl Listing {
         if is_per_metric && metric == self.last_metric {
             return Ok(None);
         }
+        if self.until < i64::MAX && !has_begun(&group.hits, self.until)? {
+            return Ok(None);
+        }
         let series = Arc::unwrap_or_clone(scan.describe(&group)?);
         metric.clone_into(&mut self.last_metric);
         let ends = group
@@ -132,4 +146,21 @@ impl Listing {
         self.scan = None;
         self.logs.as_mut().and_then(VecDeque::pop_front);
     }
+}
+
+/// Returns whether a series has a sample at `time` or earlier. It reads samples only if no page ends by then.
+fn has_begun(hits: &[Hit], time: i64) -> Result<bool> {
+    let mut has_begun = hits
+        .iter()
+        .filter_map(Hit::page)
+        .any(|info| info.last <= time);
+    for hit in hits {
+        if has_begun {
+            break;
+        }
+        hit.buckets(&(i64::MIN..=time), |one| {
+            has_begun |= one.first_time <= time;
+        })?;
+    }
+    Ok(has_begun)
 }

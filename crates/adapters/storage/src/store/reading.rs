@@ -217,7 +217,7 @@ impl<'s> Reader<'s> {
         if let (None, Some(author), Some(after)) = (&listing.logs, listing.only, listing.after) {
             listing.logs = Some(self.later_pages(author, after).into_iter().collect());
         } else if listing.logs.is_none() {
-            let times = listing.from.saturating_sub(listing.lookback)..=i64::MAX;
+            let times = listing.from.saturating_sub(listing.lookback)..=listing.until;
             let is_read = |id| match listing.only {
                 Some(only) => id == only,
                 None => listing.filter.replicas || id == self.author.id,

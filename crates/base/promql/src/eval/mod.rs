@@ -6,6 +6,7 @@
 mod aggregate;
 mod binary;
 mod call;
+mod edges;
 mod rollups;
 mod select;
 
@@ -16,7 +17,7 @@ use crate::functions::Special;
 use crate::{Answer, Budget, Error, Grid, Notes, Sample, Series, Storage, Value, ValueType};
 use peermon_model::LabelSet;
 use select::Field;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 /// The work that each series costs besides its samples, for its labels.
 const SERIES_WORK: usize = 64;
@@ -32,6 +33,8 @@ pub(crate) struct Evaluator<'a> {
     /// The results of the parts that were evaluated elsewhere. Each is used once.
     parts: RefCell<Vec<Vec<Column>>>,
     notes: RefCell<Notes>,
+    /// Whether a window function reads the values that are being evaluated.
+    pub(crate) is_in_subquery: Cell<bool>,
 }
 
 impl<'a> Evaluator<'a> {
@@ -41,6 +44,7 @@ impl<'a> Evaluator<'a> {
             budget,
             parts: RefCell::default(),
             notes: RefCell::default(),
+            is_in_subquery: Cell::new(false),
         }
     }
 

@@ -4,7 +4,7 @@
 //! rollups needs no estimate.
 
 use crate::functions::window::Estimate;
-use crate::{Millis, Sample, StoredSeries};
+use crate::{Detail, Error, Millis, Read, Sample, StoredSeries};
 use peermon_model::Bucket;
 use std::ops::Range;
 
@@ -38,6 +38,58 @@ impl Clipped {
     }
 }
 
+/// Returns whether the window function `name` can be computed from this rollup.
+pub(super) fn suffices_for(name: &str, bucket: &Bucket) -> bool {
+    match name {
+        "changes" | "idelta" | "quantile_over_time" | "stddev_over_time" | "stdvar_over_time" => {
+            !varies(bucket)
+        }
+        "resets" => bucket.reset_sum == 0.0,
+        _ => true,
+    }
+}
+
+/// Fails if a read within a subquery looks into rollups. The subquery would take their estimates for samples.
+pub(super) fn check_subquery(series: &StoredSeries, read: &Read) -> Result<(), Error> {
+    let is_finer = |width: Millis| {
+        read.step.is_some_and(|step| step % width != 0)
+            || (read.detail == Detail::Window && read.window < width)
+    };
+    let used = series.rollups.iter().filter(|rollup| {
+        let bucket = &rollup.bucket;
+        rollup.width > 0
+            && varies(bucket)
+            && bucket.time >= read.start
+            && bucket.first_time <= read.end
+    });
+    let Some(width) = used
+        .map(|one| one.width)
+        .filter(|width| is_finer(*width))
+        .max()
+    else {
+        return Ok(());
+    };
+    let width = peermon_model::units::seconds(width as f64 / 1000.0);
+    Err(needs_samples(
+        format!("a subquery whose step or range is finer than {width}"),
+        series,
+    ))
+}
+
+/// Returns the error for a `subject` that the rollups of `series` cannot answer.
+pub(super) fn needs_samples(subject: String, series: &StoredSeries) -> Error {
+    let last = series.rollups.iter().rposition(|rollup| rollup.width > 0);
+    let last = last.filter(|index| index + 1 < series.samples.len());
+    Error::NeedsSamples {
+        subject,
+        since: last.map(|index| series.samples[index].time),
+    }
+}
+
+fn varies(bucket: &Bucket) -> bool {
+    bucket.min < bucket.max
+}
+
 /// Lists the first and the last sample of a bucket, or its only one.
 pub(super) fn outer_samples(bucket: &Bucket) -> impl Iterator<Item = Sample> + use<> {
     let first = Sample {
@@ -52,7 +104,8 @@ pub(super) fn outer_samples(bucket: &Bucket) -> impl Iterator<Item = Sample> + u
     first.into_iter().chain([last])
 }
 
-/// Returns the part of a bucket in a window. It keeps the extremes and the mean of the whole.
+/// Returns the part of a bucket in a window. It keeps the extremes and the mean of the whole, except that a
+/// [linear](Estimate::Linear) estimate moves the mean along its line.
 fn clip(bucket: &Bucket, start: Millis, end: Millis, estimate: Estimate) -> Option<Bucket> {
     if bucket.time <= start || bucket.first_time > end {
         return None;
@@ -77,13 +130,19 @@ fn clip(bucket: &Bucket, start: Millis, end: Millis, estimate: Estimate) -> Opti
     if count == 1 && (from == 0 || to == intervals) {
         return Some(Bucket::sample(time_of(from), value_of(from)));
     }
+    let drift = match estimate {
+        Estimate::Linear => {
+            value_of(from).midpoint(value_of(to)) - bucket.first.midpoint(bucket.last)
+        }
+        _ => 0.0,
+    };
     let has_resets = from < intervals && to == intervals;
     Some(Bucket {
         first_time: time_of(from),
         time: time_of(to),
         first: value_of(from),
         last: value_of(to),
-        sum: bucket.mean() * count as f64,
+        sum: (bucket.mean() + drift) * count as f64,
         count,
         reset_sum: if has_resets { bucket.reset_sum } else { 0.0 },
         ..*bucket

@@ -1,8 +1,8 @@
 //! Selectors, subqueries and the functions of windows.
 
-use super::rollups::{Clipped, outer_samples};
-use super::{Evaluator, SERIES_WORK, Sink, samples, wrong_type};
-use crate::ast::{Expr, Selection, Timing};
+use super::rollups::{Clipped, check_subquery, needs_samples, outer_samples, suffices_for};
+use super::{Evaluator, SERIES_WORK, Sink, edges, samples, wrong_type};
+use crate::ast::{Edges, Expr, Selection, Timing};
 use crate::budget::Held;
 use crate::column::{ABSENT, Column, is_present};
 use crate::functions::Function;
@@ -30,11 +30,18 @@ impl Evaluator<'_> {
         sink: &mut Sink<'_>,
     ) -> Result<(), Error> {
         let read = reads::instant(selection, grid);
-        self.select(&read, &mut |series| {
+        let is_smoothed = selection.timing.edges == Some(Edges::Smoothed) && field == Field::Value;
+        self.select(&read, &mut |mut series| {
+            if is_smoothed {
+                remove_end_markers(&mut series);
+            }
             let mut position = Position::default();
             let values = grid.times().map(|time| {
                 let time = selection.timing.apply(time);
                 let next = position.advance(&series.samples, time);
+                if is_smoothed && series.rollup(next).is_none() {
+                    return edges::smoothed(&series.samples, time).unwrap_or(ABSENT);
+                }
                 latest(&series, next, time).map_or(ABSENT, |sample| match field {
                     Field::Value => sample.value,
                     Field::Time => sample.time as f64 / 1000.0,
@@ -73,6 +80,7 @@ impl Evaluator<'_> {
             _ => return Err(wrong_type(input)),
         };
         let slide = Slide {
+            name: function.name,
             function: body,
             grid,
             range,
@@ -114,6 +122,11 @@ impl Evaluator<'_> {
             series
                 .samples
                 .retain(|sample| (read.start..=read.end).contains(&sample.time));
+            if let Some(modifier) = selection.timing.edges {
+                let end = selection.timing.apply(grid.end());
+                let extended = edges::extend(&series.samples, (end - range, end), modifier, false);
+                series.samples = extended.unwrap_or_default();
+            }
             if !series.samples.is_empty() {
                 results.push(self.keep(Series {
                     labels: series.labels,
@@ -146,12 +159,15 @@ impl Evaluator<'_> {
                 let inner = subquery.grid(grid)?;
                 let mut held = Held::new(self.budget);
                 held.grow(size_of::<Sample>() * inner.steps())?;
-                self.vector(&subquery.expr, inner, &mut |column| {
+                let was_in_subquery = self.is_in_subquery.replace(true);
+                let result = self.vector(&subquery.expr, inner, &mut |column| {
                     let mut series = StoredSeries::new(LabelSet::new(), samples(&column, inner));
                     series.labels = column.labels;
                     series.unit = column.unit;
                     visit(series, column.drops_name)
-                })
+                });
+                self.is_in_subquery.set(was_in_subquery);
+                result
             }
             _ => Err(wrong_type(expr)),
         }
@@ -164,6 +180,9 @@ impl Evaluator<'_> {
         self.storage.select(read, &mut |mut series| {
             self.budget.spend(SERIES_WORK + series.samples.len())?;
             series.rollups.truncate(series.samples.len());
+            if self.is_in_subquery.get() {
+                check_subquery(&series, read)?;
+            }
             self.notes
                 .borrow_mut()
                 .warn_of_rollups(series.widest_rollup(read));
@@ -180,7 +199,9 @@ impl Evaluator<'_> {
             let decreases = pairs.filter(|pair| pair[1].value < pair[0].value);
             resets.extend(decreases.map(|pair| pair[0]));
         }
-        let reads_all = function.estimate != Estimate::Counter || !resets.is_empty();
+        let reads_all = function.estimate != Estimate::Counter
+            || !resets.is_empty()
+            || slide.timing.edges.is_some();
 
         let mut clipped = Clipped::default();
         let mut values = Vec::with_capacity(slide.grid.steps());
@@ -209,11 +230,24 @@ impl Evaluator<'_> {
             let has_rollups = candidates.any(|index| series.rollup(index).is_some());
             if has_rollups {
                 clipped.fill(series, indices, (start, end), function.estimate);
+                if !clipped
+                    .buckets
+                    .iter()
+                    .all(|one| suffices_for(slide.name, one))
+                {
+                    return Err(needs_samples(slide.name.into(), series));
+                }
                 window.samples = &clipped.samples;
                 window.rollups = &clipped.buckets;
             }
-            let result = (!window.samples.is_empty()).then(|| (function.reduce)(&window));
-            values.push(result.flatten().unwrap_or(ABSENT));
+            let result = match slide.timing.edges {
+                Some(modifier) if !has_rollups => {
+                    edges::reduce(function, &window, samples, modifier)
+                }
+                _ if window.samples.is_empty() => None,
+                _ => (function.reduce)(&window),
+            };
+            values.push(result.unwrap_or(ABSENT));
 
             work += if reads_all || has_rollups {
                 inside.len()
@@ -231,6 +265,7 @@ impl Evaluator<'_> {
 
 /// A function and the windows that it is applied to.
 struct Slide<'a> {
+    name: &'a str,
     function: &'a WindowFunction,
     grid: Grid,
     range: Millis,

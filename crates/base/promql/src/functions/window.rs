@@ -64,6 +64,23 @@ impl Window<'_> {
         self.samples.iter().copied().zip(weights.chain(repeat(1.0)))
     }
 
+    /// Like [`Window::weighted`], with the two samples of each rollup moved so that they have its mean.
+    fn centred(&self) -> impl Iterator<Item = (Sample, f64)> {
+        let shifts = self.rollups.iter().flat_map(|rollup| {
+            let known = 1 + usize::from(rollup.first_time < rollup.time);
+            let shift = match rollup.min < rollup.max {
+                true => rollup.mean() - rollup.first.midpoint(rollup.last),
+                false => 0.0,
+            };
+            repeat_n(shift, known)
+        });
+        let all = self.weighted().zip(shifts.chain(repeat(0.0)));
+        all.map(|((mut sample, weight), shift)| {
+            sample.value += shift;
+            (sample, weight)
+        })
+    }
+
     /// Reduces the values, or their summaries in one field of the rollups.
     fn reduce<S: Statistic>(&self, field: impl Fn(&Bucket) -> f64) -> f64 {
         match self.rollups {
@@ -165,8 +182,9 @@ pub(super) fn predict(window: &Window<'_>) -> Option<f64> {
 
 /// Returns the slope per second of the least-squares line, and its value at `origin`.
 fn regression(window: &Window<'_>, origin: Millis) -> Option<(f64, f64)> {
-    let [first, _] = window.samples.first_chunk()?;
-    if window.values().all(|value| value == first.value) {
+    window.samples.first_chunk::<2>()?;
+    let (first, _) = window.centred().next()?;
+    if window.centred().all(|(one, _)| one.value == first.value) {
         let slope = if first.value.is_finite() {
             0.0
         } else {
@@ -177,7 +195,7 @@ fn regression(window: &Window<'_>, origin: Millis) -> Option<(f64, f64)> {
 
     let count = window.count();
     let sum = |term: fn(f64, f64) -> f64| {
-        let all = window.weighted();
+        let all = window.centred();
         Sum::of(all.map(|(one, weight)| weight * term(seconds(one.time - origin), one.value)))
     };
     let sum_x = sum(|x, _| x);

@@ -88,6 +88,9 @@ pub struct Part {
     pub grid: Grid,
     /// How the results are combined.
     pub combine: Combine,
+    /// Whether it is inside a subquery.
+    #[serde(default)]
+    pub is_in_subquery: bool,
 }
 
 /// How the results of a [`Part`] are combined. Any order and any nesting give the same result.
@@ -111,6 +114,7 @@ impl Part {
     /// The same as [`Query::evaluate`].
     pub fn evaluate(&self, storage: &dyn Storage, budget: &dyn Budget) -> Result<Partial, Error> {
         let evaluator = Evaluator::new(storage, budget);
+        evaluator.is_in_subquery.set(self.is_in_subquery);
         let mut columns = Vec::new();
         evaluator.vector(&self.query.expr, self.grid, &mut |column| {
             budget.reserve(column.memory_bytes())?;
@@ -274,6 +278,7 @@ fn divide(expr: &mut Expr, grid: Grid, parts: &mut Vec<Part>) -> Result<(), Erro
             query: Query::from_expr(part),
             grid,
             combine,
+            is_in_subquery: false,
         });
         Expr::Part(parts.len() - 1, Box::new(original.clone()))
     };
@@ -295,8 +300,14 @@ fn divide(expr: &mut Expr, grid: Grid, parts: &mut Vec<Part>) -> Result<(), Erro
         Expr::Subquery(subquery) => subquery.grid(grid)?,
         _ => grid,
     };
-    let mut children = expr.children_mut().into_iter();
-    children.try_for_each(|child| divide(child, grid, parts))
+    let first = parts.len();
+    for child in expr.children_mut() {
+        divide(child, grid, parts)?;
+    }
+    for part in &mut parts[first..] {
+        part.is_in_subquery |= matches!(expr, Expr::Subquery(_));
+    }
+    Ok(())
 }
 
 /// Divides an aggregation or a test for absence, if partial results can be combined.

@@ -125,6 +125,40 @@ fn statistics_weight_a_rollup_by_its_count() {
 }
 
 #[test]
+fn function_is_close_to_its_value_over_the_samples_or_fails() {
+    let bursts = |minute: Millis| Some(if minute % 60 / 10 == 2 { 900.0 } else { 100.0 });
+    let gauge = Rollups::hourly(bursts);
+    for (text, is_answered) in [
+        ("avg_over_time(x[7h])", true),
+        ("predict_linear(x[7h], 0)", true),
+        ("avg_over_time(avg_over_time(x[1h])[5h:1h])", true),
+        ("quantile_over_time(0.95, x[7h])", false),
+        ("stddev_over_time(x[7h])", false),
+        ("changes(x[7h])", false),
+        ("resets(x[7h])", false),
+        ("idelta(x[7h])", false),
+        ("avg_over_time(x[6h:1m])", false),
+        ("avg_over_time(x[6h:90m])", false),
+        ("max_over_time(sum(delta(x[5m]))[6h:1h])", false),
+    ] {
+        let query = peermon_promql::Query::parse(text).unwrap();
+        let grid = Grid::instant(6 * HOUR).unwrap();
+        match query.evaluate(grid, &gauge, &FixedBudget::default()) {
+            Err(Error::NeedsSamples { .. }) if !is_answered => {}
+            Ok(_) if is_answered => {
+                let [found, expected] = [&gauge as &dyn Storage, &gauge.samples]
+                    .map(|storage| value_at(text, 6 * HOUR, storage).unwrap());
+                assert!(
+                    (found / expected - 1.0).abs() < 0.1,
+                    "{text}: {found} for {expected}"
+                );
+            }
+            other => panic!("{text}: {other:?}"),
+        }
+    }
+}
+
+#[test]
 fn results_exist_exactly_when_they_did_for_the_samples() {
     let gauge = Rollups::hourly(|minute| match minute {
         0..7 | 70..170 | 200..203 | 251..254 => None,
@@ -135,9 +169,8 @@ fn results_exist_exactly_when_they_did_for_the_samples() {
         "x",
         "rate(x[5m])",
         "max_over_time(x[1m])",
-        "quantile_over_time(0.5, x[3m])",
+        "avg_over_time(x[3m])",
         "absent_over_time(x[2m])",
-        "avg_over_time(x[10m:1m])",
     ] {
         let [found, expected] = gauge
             .both(text)

@@ -295,7 +295,11 @@ impl Sim {
 
     pub(crate) async fn forget(&self, host: usize) {
         let node = self.name(host);
-        self.administer(Forget { node }).await;
+        self.administer(Forget {
+            node,
+            without_history: false,
+        })
+        .await;
     }
 
     pub(crate) async fn revoke(&self, host: usize) {

@@ -35,7 +35,7 @@ impl Choice {
     pub(crate) fn new(scope: &Scope, selectors: &[Selector], since: Timestamp) -> Choice {
         let builtin = scope.cx.bus.builtin();
         // Collect the members' labels, such as `zone`, only on first use, because most queries do not match on them.
-        let labels = LazyCell::new(|| NodeLabels::new(&scope.table, |_| true));
+        let labels = LazyCell::new(|| NodeLabels::since(&scope.cx, &scope.table, since, |_| true));
         let is_chosen = |name: &str| {
             selectors.iter().any(|selector| {
                 let mut matchers = node_matchers(selector, builtin);

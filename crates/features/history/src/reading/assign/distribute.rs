@@ -545,12 +545,13 @@ impl Distribution<'_> {
             return Ok(BTreeSet::new());
         }
 
-        let labels = NodeLabels::new(&self.scope.table, |_| true);
+        let from = need::since(&self.needs);
+        let labels = NodeLabels::since(&self.scope.cx, &self.scope.table, from, |_| true);
         let selectors = self.needs.iter().flat_map(|need| &need.selectors);
         let selectors = selectors.map(|selector| labels.for_store(selector));
         let request = ListArchivedTargets {
             selectors: selectors.collect(),
-            from: need::since(&self.needs),
+            from,
             to: Timestamp::from_millis(end + 1),
         };
         let mut failures = Vec::new();

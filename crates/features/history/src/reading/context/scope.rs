@@ -246,10 +246,9 @@ impl Scope {
 pub fn warnings(entries: &[UnansweredNode]) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for entry in entries {
-        let is_partial = entry.covered_by.is_empty() || !entry.unknown.is_empty();
         let own_line = (entries.len() <= SEPARATE_WARNINGS_MAX).then_some(&entry.node);
         groups
-            .entry((own_line, is_partial))
+            .entry((own_line, entry.is_partial()))
             .or_default()
             .push(entry);
     }

@@ -35,6 +35,8 @@ use std::time::{Duration, Instant};
 const ENTRIES_MAX: usize = 50_000;
 /// The estimated memory overhead, in bytes, of one [`Entry`] of a listing, in addition to its text.
 const ENTRY_BYTES: usize = 160;
+/// A range that ends within this time of the present counts as open, so that the index can answer a dashboard.
+const PRESENT_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// Asks one node to list the matching series, labels or metrics in its store. The asking node merges these lists to
 /// answer a [`ListLabels`] request.
@@ -45,6 +47,9 @@ pub(super) struct ListNode {
     #[serde(deserialize_with = "deserialize_selectors")]
     selectors: Vec<Selector>,
     from: Timestamp,
+    /// The end, unless it is about now.
+    #[serde(default)]
+    to: Option<Timestamp>,
     /// The number of entries wanted. The node sends up to `limit + 1`, so that the caller can detect truncation.
     limit: usize,
     /// Whether the node also lists the series in its replicas of other nodes' logs.
@@ -113,7 +118,7 @@ pub(super) async fn serve(
         ask(&scope, holders, &request, &mut entries).await?;
     }
 
-    absence::explain_all(&scope, &mut missing, request.from..peermon_runtime::now()).await;
+    absence::explain_all(&scope, &mut missing, request.from..request.end()).await;
     if archive::is_used(&scope.cx, HistorySource::Auto)
         && request.from.as_millis() < scope.evaluator.complete_since().await
     {
@@ -157,7 +162,7 @@ async fn add_archived(
     entries: &mut Entries,
     missing: &mut Vec<UnansweredNode>,
 ) -> Result<(), Error> {
-    let labels = NodeLabels::new(&scope.table, |_| true);
+    let labels = request.node_labels(&scope.cx);
     let renames = Renames::new(&scope.table);
     let parts = match request.list {
         LabelListing::Metadata => return Ok(()),
@@ -170,7 +175,7 @@ async fn add_archived(
             selector: labels.for_store(selector),
             parts: parts.clone(),
             from: request.from,
-            to: peermon_runtime::now(),
+            to: request.end(),
         };
         // The labels of a member, such as `zone`, are not stored, but follow from the instance.
         if listing.selector != *selector {
@@ -197,29 +202,40 @@ async fn add_archived(
 }
 
 impl ListNode {
+    fn end(&self) -> Timestamp {
+        self.to.unwrap_or_else(peermon_runtime::now)
+    }
+
+    fn node_labels(&self, cx: &Context) -> NodeLabels {
+        NodeLabels::since(cx, &cx.host.table(), self.from, |_| true).until(self.end())
+    }
+
     /// Adds to `entries` the label names, label value or label set of the series `key` that this request lists.
     fn add_labels(&self, key: &SeriesKey, node_labels: &NodeLabels, entries: &mut Entries) {
-        let labels = node_labels.of_series(key);
-        match self.list {
-            LabelListing::Names => {
-                for name in labels.keys() {
-                    entries.insert(Entry::Text(name.into()), None);
+        for labels in node_labels.of_series(key, &self.selectors) {
+            match self.list {
+                LabelListing::Names => {
+                    for name in labels.keys() {
+                        entries.insert(Entry::Text(name.into()), None);
+                    }
                 }
-            }
-            LabelListing::Values => {
-                if let Some(value) = labels.get(&self.label) {
-                    entries.insert(Entry::Text(value.into()), None);
+                LabelListing::Values => {
+                    if let Some(value) = labels.get(&self.label) {
+                        entries.insert(Entry::Text(value.into()), None);
+                    }
                 }
+                LabelListing::Series => entries.insert(Entry::Series(labels), None),
+                LabelListing::Metadata => {}
             }
-            LabelListing::Series => entries.insert(Entry::Series(labels), None),
-            LabelListing::Metadata => {}
         }
     }
 
     /// Lists the label names, label values or metric names of one log from its `index`. Returns `None` if that
-    /// cannot say, because a selector chooses series by another label than `job` and the listed one.
+    /// cannot say, because the range has an end, or a selector chooses series by another label than `job` and the listed
+    /// one.
     fn find_in(&self, index: &LabelIndex, node_labels: &NodeLabels) -> Option<Vec<String>> {
         let listed = match self.list {
+            _ if self.to.is_some() => return None,
             LabelListing::Series => return None,
             LabelListing::Names => None,
             LabelListing::Values => Some(self.label.as_str()),
@@ -247,7 +263,7 @@ impl ListNode {
             };
             let members = instances
                 .iter()
-                .filter_map(|name| node_labels.by_instance().get(*name));
+                .flat_map(|name| node_labels.of_instance(name));
             let Some(name) = listed else {
                 let stored = index.names(has_job, self.from)?.into_iter();
                 found.extend(
@@ -308,6 +324,9 @@ impl ListNode {
             label: request.label,
             selectors,
             from: request.from.unwrap_or_default(),
+            to: request
+                .to
+                .filter(|to| *to < peermon_runtime::now() - PRESENT_TOLERANCE),
             limit: limit.map_or(ENTRIES_MAX, |limit| ENTRIES_MAX.min(limit as usize)),
             replicas: false,
             missing: None,
@@ -398,7 +417,7 @@ struct Lister {
 
 impl Lister {
     fn new(cx: &Context, peer: NodeId, request: ListNode) -> Lister {
-        let labels = NodeLabels::new(&cx.host.table(), |_| true).with_host_targets(cx);
+        let labels = request.node_labels(cx).with_host_targets(cx);
         let selectors = request.selectors.iter().map(|one| labels.for_store(one));
         let filter = SeriesFilter {
             selectors: selectors.collect(),
@@ -425,7 +444,7 @@ impl Lister {
         from: Timestamp,
     ) -> Result<Lister, Error> {
         let listing = Listing::new(filter).of_log(author);
-        self.listing = listing.since(from, Duration::ZERO);
+        self.listing = listing.since(from, Duration::ZERO).until(self.request.to);
         while !self.listing.is_done() {
             let _turn = worker.turn(self.peer).await;
             ((), self) = worker.resume(self, Lister::advance).await?;
@@ -467,7 +486,7 @@ impl Lister {
         let mut described = HashSet::new();
         for point in &cx.bus.select(&self.filter.selectors) {
             let metric = &point.series.key.metric;
-            if described.contains(metric) {
+            if described.contains(metric) || self.request.to.is_some_and(|to| point.time > to) {
                 continue;
             }
             let help = cx.bus.help(point.series.id).unwrap_or_default();

@@ -11,6 +11,7 @@ use crate::reading::context::scope::{Scope, duration, warnings};
 use crate::reading::context::task::Task;
 use crate::reading::evaluate::dispatch;
 use crate::reading::fetch::read;
+use crate::reading::request::gap_points;
 use crate::reading::types::assignment::Work;
 use crate::reading::types::budget::{QueryBudget, api_error, engine_error};
 use crate::reading::types::node_labels::NodeLabels;
@@ -64,18 +65,19 @@ pub(crate) async fn evaluate(
     caller: Caller,
     request: Evaluate,
 ) -> Result<Evaluation, Error> {
-    run(&queries, &caller, &request, UNCHANGED).await
+    run(&queries, &caller, &request, UNCHANGED, false).await
 }
 
 async fn serve(queries: Queries, caller: Caller, request: Evaluate) -> Result<Encoded, Error> {
-    run(&queries, &caller, &request, |evaluation, mut memory| {
+    let output: Output<Encoded> = |evaluation, mut memory| {
         let bytes = codec::to_json_within(&evaluation, Some(&mut memory))?;
         Ok(Encoded {
             bytes,
             memory: Some(memory),
         })
-    })
-    .await
+    };
+    let is_client = caller.principal.client().is_some();
+    run(&queries, &caller, &request, output, is_client).await
 }
 
 async fn serve_as_prometheus(
@@ -83,14 +85,15 @@ async fn serve_as_prometheus(
     caller: Caller,
     EvaluateAsPrometheus(request): EvaluateAsPrometheus,
 ) -> Result<Encoded, Error> {
-    run(&queries, &caller, &request, |evaluation, mut memory| {
+    let output: Output<Encoded> = |evaluation, mut memory| {
         let bytes = prometheus::encode(&evaluation, Some(&mut memory))?;
         Ok(Encoded {
             bytes,
             memory: Some(memory),
         })
-    })
-    .await
+    };
+    let is_client = caller.principal.client().is_some();
+    run(&queries, &caller, &request, output, is_client).await
 }
 
 /// Converts the result of a query to its response, for example by encoding it as JSON.
@@ -98,11 +101,14 @@ type Output<T> = fn(Evaluation, Reservation) -> Result<T, Error>;
 
 const UNCHANGED: Output<Evaluation> = |evaluation, _| Ok(evaluation);
 
+/// With `omits_gaps`, a result that combines series has no points where the history is not whole. Rules and analyses
+/// judge a gap themselves.
 async fn run<T: Send + 'static>(
     queries: &Queries,
     caller: &Caller,
     request: &Evaluate,
     output: Output<T>,
+    omits_gaps: bool,
 ) -> Result<T, Error> {
     let limit = request.timeout.map(|seconds| duration("timeout", seconds));
     let deadline = Instant::now() + limit.transpose()?.unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX);
@@ -119,6 +125,7 @@ async fn run<T: Send + 'static>(
         } else {
             Prepared::new(request).await?
         };
+        prepared.omits_gaps = omits_gaps && !prepared.query.is_per_series();
         let reads = || prepared.query.reads(prepared.grid).unwrap_or_default();
         let check = Check::new(&queries.cx, reads);
         prepared.incomplete = find_incomplete(queries, caller, check, deadline).await?;
@@ -305,6 +312,7 @@ struct Prepared {
     /// The seconds between the evaluation times of a range query, or `None` for an instant query.
     step: Option<f64>,
     brief: bool,
+    omits_gaps: bool,
     incomplete: Vec<IncompleteRecord>,
 }
 
@@ -323,6 +331,7 @@ impl Prepared {
                 end: Timestamp::from_millis(grid.end()),
                 step,
                 brief,
+                omits_gaps: false,
                 incomplete: Vec::new(),
             })
         };
@@ -375,6 +384,14 @@ impl Prepared {
                 bands: Vec::new(),
             });
         }
+        let mut gap_warning = report.gap.map(HistoryGap::warning);
+        if let Some(gap) = report.gap.filter(|_| self.omits_gaps) {
+            let reads = self.query.reads(self.grid)?;
+            gap_points::remove(&mut series, result_type, &reads, self.grid, gap);
+            gap_warning = Some(format!(
+                "{gap}, so a result that combines series leaves out the points that need the missing samples"
+            ));
+        }
         if self.brief {
             let query = self.query.to_string();
             let node_labels = NodeLabels::new(&cx.host.table(), |_| true);
@@ -388,7 +405,7 @@ impl Prepared {
             infos.extend(misspelling(&self.query, cx, &report.metrics));
         }
         let warnings = warnings(&report.unanswered).into_iter();
-        let warnings = warnings.chain(report.gap.map(HistoryGap::warning));
+        let warnings = warnings.chain(gap_warning);
         let warnings = warnings.chain(self.incomplete.iter().map(incomplete::warning));
         Ok(Evaluation {
             result_type,

@@ -34,9 +34,11 @@ impl Rest {
         report: &mut Report,
     ) -> Result<Rest, Error> {
         let reads = plan.reads().map_err(api_error)?;
+        let start = reads.iter().map(|read| read.start).min();
+        let since = start.map_or_else(peermon_runtime::now, Timestamp::from_millis);
         let mut rest = Rest {
             series: BTreeMap::new(),
-            labels: NodeLabels::new(&scope.table, |_| !reads.is_empty()),
+            labels: NodeLabels::since(&scope.cx, &scope.table, since, |_| start.is_some()),
             memory: scope.reservation(),
         };
         for read in reads {
@@ -76,8 +78,8 @@ impl Storage for Rest {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), promql::Error> {
         let mut found = self.series.get(&read.index).into_iter().flatten();
         found.try_for_each(|(key, data)| {
-            let labels = self.labels.of_series(key);
-            visit(to_stored(data.clone(), labels))
+            let series = to_stored(data.clone(), peermon_model::LabelSet::new());
+            self.labels.visit_labelled(key, read, series, visit)
         })
     }
 }

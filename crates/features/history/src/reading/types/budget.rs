@@ -148,11 +148,14 @@ pub(crate) fn before(deadline: Instant, share: f64) -> Instant {
 }
 
 pub(crate) fn api_error(error: promql::Error) -> Error {
-    use promql::Error::{Evaluation, Limit, Range, Storage, Syntax, Timeout, Unsupported};
+    use promql::Error::{
+        Evaluation, Limit, NeedsSamples, Range, Storage, Syntax, Timeout, Unsupported,
+    };
     match error {
         Syntax(error) | Unsupported(error) => Error::BadRequest(error.to_string()),
         Range(message) => Error::BadRequest(message),
         Evaluation(message) => Error::Conflict(message),
+        NeedsSamples { .. } => Error::Conflict(error.to_string()),
         Limit(message) => Error::TooMany(message),
         Storage(message) => Error::Unavailable(message),
         Timeout => Error::Unavailable(Timeout.to_string()),

@@ -3,6 +3,7 @@
 pub(crate) mod assignment;
 pub(crate) mod budget;
 pub(crate) mod downtime;
+mod label_periods;
 pub(crate) mod limits;
 pub(crate) mod need;
 pub(crate) mod node_labels;

@@ -1,21 +1,30 @@
-//! Attaches the labels of a member, such as `zone`, to its series.
+//! Attaches the labels of a member, such as `zone`, to its series. Each sample gets those of its own time.
 
-use peermon_model::{LabelSet, Matcher, NodeEntry, Selector, SeriesKey, Snapshot};
-use peermon_promql::{matches_series, series_labels};
-use peermon_runtime::is_live;
+use super::label_periods::{self, Period};
+use peermon_api::statement::FORMER_LABELS;
+use peermon_model::{
+    FormerLabels, LabelSet, Matcher, NodeEntry, Selector, SeriesKey, Snapshot, Timestamp,
+};
+use peermon_promql::{
+    self as promql, Millis, Read, StoredSeries, Visitor, matches_series, series_labels,
+};
+use peermon_runtime::{Context, is_live};
+use peermon_storage::TieredSeries;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The labels that queries attach to the series of members.
 #[derive(Default)]
 pub(crate) struct NodeLabels {
     by_instance: BTreeMap<String, LabelSet>,
+    /// The labels that instances had before, each with the time until which it had them, oldest first.
+    former: BTreeMap<String, Vec<(Millis, LabelSet)>>,
     names: BTreeSet<String>,
     none: LabelSet,
     host_targets: peermon_model::HostTargets,
 }
 
 impl NodeLabels {
-    /// Collects the labels of the members for whose names `is_wanted` is true.
+    /// Collects the present labels of the members for whose names `is_wanted` is true.
     pub(crate) fn new(table: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> NodeLabels {
         let mut all = NodeLabels::default();
         for (name, node) in by_name(table, is_wanted) {
@@ -26,14 +35,54 @@ impl NodeLabels {
         all
     }
 
+    /// Like [`NodeLabels::new`], with all labels that they and removed members have had since `start`.
+    pub(crate) fn since(
+        cx: &Context,
+        table: &Snapshot,
+        start: Timestamp,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> NodeLabels {
+        let mut all = NodeLabels::new(table, &is_wanted);
+        let first = FormerLabels::first_key(start);
+        let changes = cx
+            .settings
+            .watch()
+            .borrow()
+            .list_from(FORMER_LABELS, &first);
+        for former in changes.into_values() {
+            // History follows a node to its present name.
+            let node = table.node(&former.id);
+            let name = node.map_or(former.name.as_str(), |node| node.record.name.as_str());
+            if is_wanted(name) {
+                let labels = former.labels.iter();
+                let labels = LabelSet::from_iter(labels.map(|(k, v)| (k.as_str(), v.as_str())));
+                let periods = all.former.entry(name.into()).or_default();
+                periods.push((former.until.as_millis(), labels));
+                all.names.extend(former.labels.into_keys());
+            }
+        }
+        all
+    }
+
+    /// Leaves out the labels that members got only after `end`.
+    pub(crate) fn until(mut self, end: Timestamp) -> NodeLabels {
+        for (name, periods) in &mut self.former {
+            let ended = periods.partition_point(|(until, _)| *until <= end.as_millis());
+            if let Some((_, labels)) = periods.drain(ended..).next() {
+                self.by_instance.insert(name.clone(), labels);
+            }
+        }
+        self
+    }
+
     /// Makes [`NodeLabels::matches`] hide a member's built-in series if a scraped target, such as a node_exporter
     /// on the same machine, supplies them too.
-    pub(crate) fn with_host_targets(mut self, cx: &peermon_runtime::Context) -> NodeLabels {
+    pub(crate) fn with_host_targets(mut self, cx: &Context) -> NodeLabels {
         self.host_targets = cx.targets.of_hosts();
         self
     }
 
-    /// Returns the labels of each member, by its name.
+    /// Returns the latest labels of each member, by its name.
     pub(crate) fn by_instance(&self) -> &BTreeMap<String, LabelSet> {
         &self.by_instance
     }
@@ -46,12 +95,11 @@ impl NodeLabels {
     /// Returns whether the labels of the member `instance`, such as `zone`, satisfy `matcher`. Also returns true if
     /// they cannot decide: `instance` is not a known member, or no member has the label that `matcher` tests.
     pub(crate) fn allows(&self, instance: &str, matcher: &Matcher) -> bool {
-        match self.by_instance.get(instance) {
-            Some(labels) if self.has(matcher.label()) => {
-                matcher.matches(labels.get(matcher.label()).unwrap_or_default())
-            }
-            _ => true,
-        }
+        let matches =
+            |labels: &LabelSet| matcher.matches(labels.get(matcher.label()).unwrap_or_default());
+        !self.by_instance.contains_key(instance)
+            || !self.has(matcher.label())
+            || self.of_instance(instance).any(matches)
     }
 
     /// Returns `selector` without its matchers for members' labels, such as `zone`, because those labels are not
@@ -61,8 +109,11 @@ impl NodeLabels {
         selector.filtered(|matcher| !self.has(matcher.label()))
     }
 
+    /// Returns whether `selector` matches `key` with the labels of any time.
     pub(crate) fn matches(&self, selector: &Selector, key: &SeriesKey) -> bool {
-        matches_series(selector, key, self.of_node(key)) && !self.host_targets.hides(selector, key)
+        let mut all = self.of_instance(&key.target);
+        all.any(|labels| matches_series(selector, key, labels))
+            && !self.host_targets.hides(selector, key)
     }
 
     /// Returns whether any of `selectors` matches `key`. This is faster than [`NodeLabels::matches`], but requires
@@ -76,14 +127,67 @@ impl NodeLabels {
         }
     }
 
-    /// Returns the labels of the series `key` as queries see them: those in `key` and, if the series is about a
-    /// member, that member's labels, such as `zone`.
-    pub(crate) fn of_series(&self, key: &SeriesKey) -> LabelSet {
-        series_labels(key, self.of_node(key))
+    /// Lists the labels that the series `key` has had and that any of `selectors` matches: those in `key` and, if the
+    /// series is about a member, that member's labels, such as `zone`.
+    pub(crate) fn of_series(&self, key: &SeriesKey, selectors: &[Selector]) -> Vec<LabelSet> {
+        let has_changed = self.former.contains_key(&key.target);
+        let all = self.of_instance(&key.target).filter(|labels| {
+            !has_changed || selectors.iter().any(|one| matches_series(one, key, labels))
+        });
+        all.map(|labels| series_labels(key, labels)).collect()
     }
 
-    fn of_node(&self, key: &SeriesKey) -> &LabelSet {
-        self.by_instance.get(&key.target).unwrap_or(&self.none)
+    /// Gives a series its labels, and passes it to `visit`. If they have changed, it becomes one series for each set of
+    /// labels that `read` selects.
+    pub(crate) fn visit_labelled(
+        &self,
+        key: &SeriesKey,
+        read: &Read,
+        mut series: StoredSeries,
+        visit: &mut Visitor<'_>,
+    ) -> Result<(), promql::Error> {
+        if !self.former.contains_key(&key.target) {
+            series.labels = series_labels(key, self.latest(&key.target));
+            return visit(series);
+        }
+        let periods = self.periods(&key.target).map(|(until, labels)| Period {
+            until,
+            labels: matches_series(&read.selector, key, labels).then(|| series_labels(key, labels)),
+        });
+        let divided = label_periods::divide(&series, periods.collect(), read.detail);
+        divided.into_iter().try_for_each(visit)
+    }
+
+    /// Removes the samples at whose time none of `selectors` matches the series.
+    pub(crate) fn retain_matching(&self, selectors: &[Selector], data: &mut TieredSeries) {
+        let key = &data.series.key;
+        if !self.former.contains_key(&key.target) {
+            return;
+        }
+        let matches = |labels| selectors.iter().any(|one| matches_series(one, key, labels));
+        let periods = self.periods(&key.target);
+        let periods = Vec::from_iter(periods.map(|(until, labels)| (until, matches(labels))));
+        let matches_at = |time: Millis| {
+            let period = periods.iter().find(|(until, _)| time < *until);
+            period.is_some_and(|(_, matches)| *matches)
+        };
+        data.rollups.retain(|(_, bucket)| matches_at(bucket.time));
+        data.samples.retain(|(time, _)| matches_at(*time));
+    }
+
+    /// Lists the labels that an instance has had, oldest first. Those of a target that is no member are empty.
+    pub(crate) fn of_instance(&self, name: &str) -> impl Iterator<Item = &LabelSet> {
+        self.periods(name).map(|(_, labels)| labels)
+    }
+
+    fn periods(&self, name: &str) -> impl Iterator<Item = (Millis, &LabelSet)> {
+        let former = self.former.get(name).into_iter().flatten();
+        let former = former.map(|(until, labels)| (*until, labels));
+        former.chain([(Millis::MAX, self.latest(name))])
+    }
+
+    fn latest(&self, name: &str) -> &LabelSet {
+        self.by_instance.get(name).unwrap_or(&self.none)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::reading::merge::series::to_stored;
 use crate::reading::types::assignment::{Assignment, Work};
 use crate::reading::types::budget::QueryBudget;
 use crate::reading::types::downtime::Gaps;
-use crate::reading::types::need::Need;
+use crate::reading::types::need::{self, Need};
 use crate::reading::types::node_labels::NodeLabels;
 use crate::reading::types::outcome::Outcome;
 use crate::reading::types::window::{SampleRead, Window, dividing_time, messages};
@@ -162,7 +162,15 @@ impl<'a> NodeStorage<'a> {
         let instances = assignment.instances.clone();
         let table = task.evaluator.cx.host.table();
         let has_labels = !task.work.ignores_daemons();
-        let labels = NodeLabels::new(&table, |name| has_labels && instances.contains(name));
+        let is_wanted = |name: &str| has_labels && instances.contains(name);
+        let labels = match &*task.work {
+            // A rule keeps these samples, and attaches the present labels to them.
+            Work::Inputs(_) => NodeLabels::new(&table, is_wanted),
+            work => {
+                let start = need::since(&work.needs().unwrap_or_default());
+                NodeLabels::since(&task.evaluator.cx, &table, start, is_wanted)
+            }
+        };
         let labels = match task.has_nodes {
             true => labels,
             false => labels.with_host_targets(&task.evaluator.cx),
@@ -186,13 +194,28 @@ impl<'a> NodeStorage<'a> {
             Work::Parts(parts) => parts
                 .iter()
                 .map(|part| part.evaluate(self, self.budget))
-                .collect(),
+                .collect::<Result<_, _>>()
+                .map_err(|error| self.with_period(error)),
             Work::Samples(read) => self.send_samples(read).map(|()| Vec::new()),
             Work::Inputs(read) => {
                 self.visit(&Need::of_inputs(read), &mut |found| self.send(&found.data))?;
                 Ok(Vec::new())
             }
         }
+    }
+
+    /// Tells a query that has read nothing but rollups since when this node has samples.
+    fn with_period(&self, mut error: promql::Error) -> promql::Error {
+        if let promql::Error::NeedsSamples {
+            since: since @ None,
+            ..
+        } = &mut error
+        {
+            let tiers = self.task.evaluator.cx.retention();
+            let raw = tiers.iter().find(|tier| tier.tier == "raw");
+            *since = raw.map(|raw| now().as_millis() - (raw.achieved_seconds * 1000.0) as Millis);
+        }
+        error
     }
 
     /// Sends the series that `read` selects to the task's `output` channel. If raw samples exceed the memory limit,
@@ -205,9 +228,14 @@ impl<'a> NodeStorage<'a> {
         )];
         while let Some((window, mut portions)) = windows.pop() {
             let need = Need::of_samples(read, window.as_ref());
-            let result = self.visit_in_portions(&need, &mut portions, &mut |found| match &window {
-                Some(window) => self.send(&window.apply(found.data)),
-                None => self.send(&latest_sample(found.data)),
+            let result = self.visit_in_portions(&need, &mut portions, &mut |found| {
+                let mut data = found.data;
+                let Some(window) = &window else {
+                    return self.send(&latest_sample(data));
+                };
+                let labels = &self.wanted.labels;
+                labels.retain_matching(&read.selectors, &mut data);
+                self.send(&window.apply(data))
             });
 
             let raw = window.filter(|window| window.step.is_zero());
@@ -276,8 +304,8 @@ impl Storage for NodeStorage<'_> {
                 }
             }
 
-            let labels = self.wanted.labels.of_series(&data.series.key);
-            let mut series = to_stored(data, labels);
+            let described = Arc::clone(&data.series);
+            let mut series = to_stored(data, peermon_model::LabelSet::new());
             if let Some(last) = series
                 .samples
                 .last()
@@ -285,7 +313,8 @@ impl Storage for NodeStorage<'_> {
             {
                 series.lookback = series.lookback.max(read.end - last.time + 1);
             }
-            visit(series)
+            let labels = &self.wanted.labels;
+            labels.visit_labelled(&described.key, read, series, visit)
         })?;
 
         let name = read.selector.name().filter(|_| is_found);

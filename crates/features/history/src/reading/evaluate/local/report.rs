@@ -81,10 +81,10 @@ impl NodeStorage<'_> {
     /// With `Origin::Any`, all replicas on this node are searched as well as its own log.
     fn survey(&self, needs: &[Need], origin: Origin) -> Result<Survey, promql::Error> {
         let evaluator = &self.task.evaluator;
-        let labels = NodeLabels::new(&evaluator.cx.host.table(), |_| true);
+        let since = need::since(needs);
+        let labels = NodeLabels::since(&evaluator.cx, &evaluator.cx.host.table(), since, |_| true);
         let selectors = needs.iter().flat_map(|need| &need.selectors);
         let selectors = Vec::from_iter(selectors.map(|selector| labels.for_store(selector)));
-        let since = need::since(needs);
         let starts = needs
             .iter()
             .map(|need| Timestamp::from_millis(*need.times.start()));
