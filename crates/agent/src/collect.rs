@@ -11,7 +11,7 @@ use peermon_faults::Faults;
 use peermon_model::{CollectorReport, Facts, Instant, Samples, Selector};
 use peermon_platform::thread::block_on;
 use peermon_runtime::{Bus, panic};
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -302,10 +302,5 @@ fn wanted(demands: &[Arc<peermon_runtime::Demand>]) -> Vec<(Selector, Duration)>
 }
 
 fn read_trace(path: &str) -> io::Result<String> {
-    let mut text = String::new();
-    // Read one extra byte so that the parser can detect an oversized trace.
-    std::fs::File::open(path)?
-        .take(TRACE_BYTES_MAX as u64 + 1)
-        .read_to_string(&mut text)?;
-    Ok(text)
+    peermon_model::text::read(std::fs::File::open(path)?, TRACE_BYTES_MAX as u64)
 }

@@ -135,25 +135,25 @@ fn admin_key(connection: &ConnectArgs) -> Result<Option<AdminKey>, Failure> {
 
 fn read_admin_key(file: &Path, description: &str) -> Result<AdminKey, Failure> {
     let text = std::fs::File::open(file)
-        .and_then(|file| std::io::read_to_string(std::io::Read::take(file, KEY_FILE_BYTES_MAX)))
+        .and_then(|file| peermon_model::text::read(file, KEY_FILE_BYTES_MAX))
         .map_err(|error| Failure::new(format!("cannot read {description}: {error}")))?;
     text.parse()
         .map_err(|error| Failure::new(format!("{description} is invalid: {error}")))
 }
 
-/// Reads an API token from the first line of `file`.
+/// Reads an API token from the first line of `file` that is not blank.
 pub(crate) fn read_token_file(file: &Path) -> Result<String, Failure> {
     let path = file.display();
-    let text = std::fs::read_to_string(file);
+    let text = std::fs::read(file).and_then(|bytes| peermon_model::text::decode(&bytes));
     let text = text.map_err(|e| {
         Failure::new(format!(
             "cannot read the token file {path}: {e}; check --token-file"
         ))
     })?;
 
-    match text.lines().next().map(str::trim) {
-        Some(line) if !line.is_empty() => Ok(line.to_string()),
-        _ => Err(Failure::new(format!(
+    match text.lines().map(str::trim).find(|line| !line.is_empty()) {
+        Some(line) => Ok(line.to_string()),
+        None => Err(Failure::new(format!(
             "the token file {path} is empty; write a long random token to it"
         ))),
     }

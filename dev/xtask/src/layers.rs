@@ -78,6 +78,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "crypto_box",
     "curve25519-dalek",
     "data-encoding",
+    "encoding_rs",
     "fnv",
     "futures-core",
     "gotmpl",

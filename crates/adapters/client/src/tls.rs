@@ -2,7 +2,7 @@
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use std::path::Path;
@@ -18,8 +18,10 @@ pub fn config(ca_file: Option<&Path>) -> Result<ClientConfig, Box<dyn std::error
     let mut roots = RootCertStore::empty();
     let mut pinned = Vec::new();
     if let Some(path) = ca_file {
-        pinned = CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        let text = std::fs::read(path).and_then(|bytes| peermon_model::text::decode(&bytes));
+        pinned = text
+            .map_err(pem::Error::Io)
+            .and_then(|text| CertificateDer::pem_slice_iter(text.as_bytes()).collect())
             .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         roots.add_parsable_certificates(pinned.clone());
     } else {

@@ -21,13 +21,12 @@ pub struct Error {
 ///
 /// # Errors
 ///
-/// Fails unless it is a regular file with up to 64 KiB of UTF-8 that [`Access::Configured`] allows.
+/// Fails unless it is a regular file with up to 64 KiB of text that [`Access::Configured`] allows.
 pub async fn read(path: &Path) -> Result<Secret, Error> {
     let owned = path.to_path_buf();
     let read = move || {
         let bytes = peermon_localfile::read(&owned, Access::Configured, SECRET_BYTES_MAX)?;
-        let text = String::from_utf8(bytes).map_err(|_| io::Error::other("it is not UTF-8"))?;
-        Ok(text.trim().into())
+        Ok(peermon_model::text::decode(&bytes)?.trim().into())
     };
 
     let result = peermon_platform::spawn_blocking(read).await;

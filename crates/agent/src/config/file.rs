@@ -2,9 +2,10 @@
 
 use super::error::{ConfigError, OptionError};
 use super::sections;
+use peermon_model::text;
 use serde::Deserialize;
-use std::io::{ErrorKind, Read};
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::PathBuf;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Table, Value};
 
@@ -30,8 +31,12 @@ pub(super) struct Entry {
 
 impl File {
     pub(super) fn read(path: PathBuf) -> Result<File, ConfigError> {
-        match read_limited(&path) {
+        match std::fs::File::open(&path).and_then(|file| text::read(file, FILE_BYTES_MAX)) {
             Ok(text) => Ok(File { path, text }),
+            Err(error) if error.kind() == ErrorKind::InvalidData => Err(ConfigError::Syntax {
+                location: path.display().to_string(),
+                message: error.to_string(),
+            }),
             Err(source) => Err(ConfigError::Read { path, source }),
         }
     }
@@ -124,15 +129,4 @@ impl File {
         let preceding = self.text.bytes().take(offset).filter(|b| *b == b'\n');
         format!("{} line {}", self.path.display(), preceding.count() + 1)
     }
-}
-
-fn read_limited(path: &Path) -> std::io::Result<String> {
-    let mut text = String::new();
-    std::fs::File::open(path)?
-        .take(FILE_BYTES_MAX + 1)
-        .read_to_string(&mut text)?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(std::io::Error::other("file is larger than 1 MiB"));
-    }
-    Ok(text)
 }

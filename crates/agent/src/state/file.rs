@@ -41,8 +41,16 @@ pub(super) fn recreate_directory(dir: &Path) -> Result<(), StateError> {
 
 /// Reads a file that must be accessible only to its owner. Returns `None` if it does not exist.
 pub(super) fn read_secret(path: &Path) -> Result<Option<String>, StateError> {
-    // The caller's parser rejects any replacement characters.
-    Ok(read_secret_bytes(path)?.map(|bytes| String::from_utf8_lossy(&bytes).into()))
+    let Some(bytes) = read_secret_bytes(path)? else {
+        return Ok(None);
+    };
+    let mut text = Vec::new();
+    let mut decoded = peermon_model::text::Decoded::new(bytes.as_slice());
+    decoded
+        .read_to_end(&mut text)
+        .map_err(io_error("read", path))?;
+    // The caller's parser rejects any replacement characters, and knows how to recover the file.
+    Ok(Some(String::from_utf8_lossy(&text).into()))
 }
 
 /// Like [`read_secret`], for binary files.

@@ -207,7 +207,7 @@ fn parse_url(text: &str) -> Result<Url, Failure> {
 }
 
 fn read_token(file: &Path) -> Result<String, Failure> {
-    let problem = match std::fs::read_to_string(file) {
+    let problem = match std::fs::read(file).and_then(|bytes| peermon_model::text::decode(&bytes)) {
         Ok(text) if !text.trim().is_empty() => return Ok(text.trim().into()),
         Ok(_) => "it is empty".into(),
         Err(error) => error.to_string(),

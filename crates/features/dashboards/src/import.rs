@@ -53,7 +53,7 @@ pub struct Unsupported {
 ///
 /// Fails if the text is in neither format, or the dashboard exceeds a limit.
 pub fn import(text: &str) -> Result<Imported, Invalid> {
-    let json: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
+    let json: Value = serde_json::from_str(text)?;
     // Both Grafana's API and ours wrap the dashboard.
     let json = json.get("dashboard").unwrap_or(&json);
     let resource = grafana::resource_spec(json);

@@ -283,7 +283,7 @@ async fn read_ca_file(env: &Env, path: &Path) -> Result<String, RunError> {
         .map_err(RunError::other)?;
     let shown = path.display();
     match (
-        bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()),
+        bytes.and_then(|bytes| Ok(peermon_model::text::decode(&bytes)?)),
         access,
     ) {
         (Ok(pem), _) if !certificates(&pem).is_empty() => Ok(pem),

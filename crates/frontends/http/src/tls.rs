@@ -2,7 +2,7 @@
 
 use peermon_localfile::write_durably_with;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::fs;
 use std::io;
@@ -70,10 +70,13 @@ impl Certificate {
     pub(crate) fn load(&self) -> Result<Arc<ServerConfig>, String> {
         let chain_path = self.chain.display();
         let key_path = self.key.display();
-        let chain = CertificateDer::pem_file_iter(&self.chain)
-            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        let chain = read_pem(&self.chain)
+            .and_then(|pem| {
+                CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()
+            })
             .map_err(|error| format!("cannot read the certificate {chain_path}: {error}"))?;
-        let key = PrivateKeyDer::from_pem_file(&self.key)
+        let key = read_pem(&self.key)
+            .and_then(|pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()))
             .map_err(|error| format!("cannot read the private key {key_path}: {error}"))?;
 
         ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
@@ -105,4 +108,9 @@ impl Certificate {
             seen = tokio::task::spawn_blocking(check).await.unwrap_or_default();
         }
     }
+}
+
+fn read_pem(path: &Path) -> Result<String, pem::Error> {
+    let text = fs::read(path).and_then(|bytes| peermon_model::text::decode(&bytes));
+    text.map_err(pem::Error::Io)
 }

@@ -168,8 +168,9 @@ fn read_config_leniently(args: &Args) -> (PathBuf, toml::Table) {
     };
 
     let file = given(&args.config, "PEERMON_CONFIG").unwrap_or(defaults.config);
-    let text = file.is_file().then(|| std::fs::read_to_string(&file).ok());
-    let table: Option<toml::Table> = text.flatten().and_then(|text| text.parse().ok());
+    let bytes = file.is_file().then(|| std::fs::read(&file).ok()).flatten();
+    let text = bytes.and_then(|bytes| peermon_model::text::decode(&bytes).ok());
+    let table: Option<toml::Table> = text.and_then(|text| text.parse().ok());
     let table = table.unwrap_or_default();
     let state_dir = given(&args.state_dir, "PEERMON_STATE_DIR")
         .or_else(|| Some(table.get("state_dir")?.as_str()?.into()))

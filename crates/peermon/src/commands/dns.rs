@@ -200,7 +200,8 @@ fn read_key_file(path: &Path) -> Result<String, Failure> {
             "the key file {file} is accessible to all users; run: chmod o= {file}"
         )));
     }
-    std::fs::read_to_string(path).map_err(to_failure)
+    let bytes = std::fs::read(path).map_err(to_failure)?;
+    peermon_model::text::decode(&bytes).map_err(to_failure)
 }
 
 /// Resolves a host name or address with an optional port.

@@ -89,7 +89,7 @@ pub(crate) fn run(
 
 /// Returns the first non-blank line without waiting for the end of the input.
 fn read_token(input: impl BufRead) -> Result<String, Failure> {
-    for line in input.take(TOKEN_BYTES_MAX).lines() {
+    for line in peermon_model::text::Decoded::new(input.take(TOKEN_BYTES_MAX)).lines() {
         let line = line
             .map_err(|e| Failure::new(format!("cannot read the token from standard input: {e}")))?;
         if !line.trim().is_empty() {
@@ -318,9 +318,9 @@ mod tests {
 
     #[test]
     fn token_is_read_without_waiting_for_end_of_input() {
-        let mut input = &b"\n pm1-x\r\nunread"[..];
+        let mut input = io::Read::chain(&b"\n pm1-x\r\n"[..], &b"unread"[..]);
         assert_eq!(read_token(&mut input).expect("a token"), "pm1-x");
-        assert_eq!(input, b"unread");
+        assert_eq!(input.into_inner().1, b"unread");
     }
 
     #[test]

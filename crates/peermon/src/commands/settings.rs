@@ -11,7 +11,7 @@ use std::path::Path;
 
 pub(super) fn read(path: &Path) -> Result<BTreeMap<String, serde_json::Value>, Failure> {
     std::fs::read(path)
-        .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+        .and_then(|bytes| Ok(serde_json::from_str(&peermon_model::text::decode(&bytes)?)?))
         .map_err(|error| Failure::new(format!("cannot read {}: {error}", path.display())))
 }
 

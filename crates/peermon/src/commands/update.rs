@@ -111,12 +111,8 @@ fn upload(path: &str, daemon: &dyn Connection, output: &mut Output<'_>) -> Resul
     let unreadable = |error| Failure::new(format!("cannot read {path}: {error}"));
     let file = File::open(path).map_err(unreadable)?;
     let size = file.metadata().map_err(unreadable)?.len();
-    let mut signature = String::new();
-    File::open(format!("{path}.minisig"))
-        .and_then(|file| {
-            file.take(SIGNATURE_BYTES_MAX)
-                .read_to_string(&mut signature)
-        })
+    let signature = File::open(format!("{path}.minisig"))
+        .and_then(|file| peermon_model::text::read(file, SIGNATURE_BYTES_MAX))
         .map_err(|error| {
             Failure::new(format!(
                 "cannot read {path}.minisig: {error}; sign the release with minisign"

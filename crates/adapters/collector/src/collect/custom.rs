@@ -128,9 +128,11 @@ impl Collector for Custom {
 fn read(path: &Path) -> Result<f64, CollectError> {
     let bytes = peermon_localfile::read(path, Access::Configured, FILE_BYTES_MAX as u64)
         .map_err(|error| CollectError::read(path, std::io::Error::other(error)))?;
+    let decoded =
+        peermon_model::text::decode(&bytes).map_err(|error| CollectError::read(path, error))?;
     let text = Text {
         file: path,
-        bytes: &bytes,
+        bytes: decoded.as_bytes(),
     };
     // The parser's error would quote the file.
     text.parse_f64(split_fields(text.bytes).next(), "the first field")

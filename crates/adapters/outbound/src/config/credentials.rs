@@ -4,7 +4,7 @@ use super::{Error, Header, HttpConfig, ProxyHeaders, TlsConfig, is_default};
 use peermon_model::Secret;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// A credential: its text, `stored:TEXT`, `file:PATH` or `secret:NAME`.
@@ -78,12 +78,9 @@ impl Files {
     ///
     /// # Errors
     ///
-    /// Fails unless it has up to [`Files::BYTES_MAX`] bytes of UTF-8.
+    /// Fails unless it has up to [`Files::BYTES_MAX`] bytes of text.
     pub fn read(path: &Path) -> io::Result<Secret> {
-        let text = io::read_to_string(std::fs::File::open(path)?.take(Files::BYTES_MAX + 1))?;
-        if text.len() as u64 > Files::BYTES_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
+        let text = peermon_model::text::read(std::fs::File::open(path)?, Files::BYTES_MAX)?;
         Ok(text.trim().into())
     }
 }

@@ -20,7 +20,7 @@ fn values_that_cannot_work_are_refused() {
             "only one",
         ),
         (json!({"bearer_token": "a\nb"}), "one line"),
-        (json!({"bearer_token_file": "/dev/zero"}), "too large"),
+        (json!({"bearer_token_file": "/dev/zero"}), "larger than"),
         (json!({"no_proxy": "a"}), "need proxy_url"),
         (json!({"proxy_url": "socks5://a"}), "SOCKS"),
         (

@@ -85,13 +85,14 @@ fn list(directory: &Path, name: &glob::Pattern, access: Access) -> Result<Vec<Pa
 fn read(path: &Path, access: Access, groups: &mut Groups) -> Result<(), RunError> {
     let is_trusted = peermon_localfile::is_protected(path);
     let bytes = peermon_localfile::read(path, access, LIST_BYTES_MAX as u64);
-    let bytes = bytes.map_err(|error| describe(path, error))?;
+    let text = bytes.and_then(|bytes| Ok(peermon_model::text::decode(&bytes)?));
+    let text = text.map_err(|error| describe(path, error))?;
     let entries = match path
         .extension()
         .is_some_and(|one| one.eq_ignore_ascii_case("json"))
     {
-        true => parse_json(&bytes),
-        false => peermon_yaml::from_str::<Option<_>>(&String::from_utf8_lossy(&bytes))
+        true => parse_json(text.as_bytes()),
+        false => peermon_yaml::from_str::<Option<_>>(&text)
             .map(Option::unwrap_or_default)
             .map_err(|error| invalid_list(error.position.line)),
     };

@@ -160,7 +160,7 @@ fn truncate(text: &str) -> &str {
 /// Splits BIND configuration into words, quoted strings and punctuation, skipping comments.
 fn tokenise(text: &str) -> Result<Vec<String>, KeyError> {
     let mut tokens = Vec::new();
-    let mut rest = text.trim_start_matches('\u{feff}');
+    let mut rest = text;
     loop {
         rest = rest.trim_start();
         let Some(first) = rest.chars().next() else {

@@ -12,7 +12,7 @@ use peermon_modules::Trial;
 use peermon_runtime::now;
 use serde::Deserialize;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -139,11 +139,17 @@ impl Session {
             _ => Box::new(File::open(path).map_err(failure)?),
         };
 
-        let mut input = BufReader::new(input);
+        let mut input = peermon_model::text::Decoded::new(input);
         for number in 1_u64.. {
             let mut line = String::new();
             let mut limited = input.by_ref().take(LINE_BYTES_MAX as u64);
-            if limited.read_line(&mut line).map_err(failure)? == 0 {
+            let unreadable = |e| {
+                Failure::new(format!(
+                    "cannot read line {number} of {}: {e}",
+                    path.display()
+                ))
+            };
+            if limited.read_line(&mut line).map_err(unreadable)? == 0 {
                 break;
             }
             let sample = parse_line(&line).map_err(|error| {

@@ -2,7 +2,6 @@ use super::report::ReportArgs;
 use crate::Failure;
 use crate::output::Output;
 use peermon_diagnosis::Report;
-use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
 /// Far more than any report needs.
@@ -30,6 +29,6 @@ pub(super) fn run(args: &Args, json: bool, output: &mut Output<'_>) -> Result<()
 }
 
 fn read(file: &Path) -> std::io::Result<Report> {
-    let reader = BufReader::new(std::fs::File::open(file)?.take(FILE_BYTES_MAX));
-    Ok(serde_json::from_reader(reader)?)
+    let text = peermon_model::text::read(std::fs::File::open(file)?, FILE_BYTES_MAX)?;
+    Ok(serde_json::from_str(&text)?)
 }

@@ -113,7 +113,7 @@ fn push_lines(
     mut send: impl FnMut(Vec<PushSample>) -> Result<(), Failure>,
     mut warn: impl FnMut(&str),
 ) -> Result<(), Failure> {
-    let mut input = BufReader::with_capacity(64 * 1024, input);
+    let mut input = BufReader::with_capacity(64 * 1024, peermon_model::text::Decoded::new(input));
     let mut line = Vec::new();
     let mut batch = Vec::new();
     let mut has_sent = false;
