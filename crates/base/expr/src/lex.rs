@@ -148,6 +148,16 @@ impl<'a> Lexer<'a> {
                 Diagnostic::new(span, "the number is too large").hint("the maximum is 1e308")
             );
         }
+
+        // A duration can have several parts, as in `1h30m`.
+        let end = self.rest().find(|c: char| !c.is_alphanumeric() && c != '.');
+        let suffix = &self.rest()[..end.unwrap_or(self.rest().len())];
+        if suffix.contains(|c: char| c.is_ascii_digit())
+            && let Ok(duration) = units::parse_duration(&format!("{digits}{suffix}"))
+        {
+            self.pos += suffix.len();
+            return Ok(Token::Number(duration.as_secs_f64(), units::find("s")));
+        }
         Ok(Token::Number(value, self.unit()?))
     }
 
@@ -281,6 +291,7 @@ mod tests {
         check("4 GiB", 4.0, "GiB", &[]);
         check(".5%", 0.5, "%", &[]);
         check("1e3ms", 1e3, "ms", &[]);
+        check("1h30m", 5400.0, "s", &[]);
         check("2.5e-3", 2.5e-3, "", &[]);
         check("100MB/s", 100.0, "MB/s", &[]);
         check("100 MB/s", 100.0, "MB/s", &[]);

@@ -175,11 +175,8 @@ impl TryFrom<String> for Period {
     type Error = PeriodError;
 
     fn try_from(text: String) -> Result<Period, PeriodError> {
-        let duration = match peermon_promql::notation::duration(&text) {
-            Ok(millis) => Duration::from_millis(millis.unsigned_abs()),
-            Err(_) => units::parse_duration(&text)?,
-        };
-        match DURATIONS.contains(&duration) && !text.starts_with('-') {
+        let duration = units::parse_duration(&text)?;
+        match DURATIONS.contains(&duration) {
             true => Ok(Period(duration)),
             false => Err(PeriodError::OutOfRange),
         }

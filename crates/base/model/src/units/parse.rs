@@ -30,17 +30,41 @@ pub fn parse_bytes(text: &str) -> Result<f64, ParseError> {
     }
 }
 
-/// Parses a duration such as `250ms`, `10m` or `1.5 h`. A bare number is in seconds.
+/// Parses a duration such as `250ms`, `1.5 h` or `1h30m`. A bare number is in seconds.
 ///
 /// # Errors
 ///
 /// Fails if `text` is not a duration from zero to about 31 years.
 pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
-    match quantity(text) {
-        Some((seconds, Some(Dimension::SECONDS) | None)) if seconds < SECONDS_MAX => {
-            Ok(Duration::from_secs_f64(seconds))
+    let seconds = match quantity(text) {
+        Some((seconds, Some(Dimension::SECONDS) | None)) => Some(seconds),
+        _ => sum_of_durations(text),
+    };
+    let seconds = seconds.filter(|seconds| *seconds < SECONDS_MAX);
+    let expected = ParseError::Expected("a duration such as 90s, 10m or 1h30m");
+    seconds.map(Duration::from_secs_f64).ok_or(expected)
+}
+
+/// Returns the seconds of parts such as `1h30m`, each of which has a shorter unit than the one before.
+fn sum_of_durations(text: &str) -> Option<f64> {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut rest = text.trim();
+    let mut seconds = 0.0;
+    let mut previous_scale = f64::INFINITY;
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (suffix, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        let unit = find(suffix.trim())?;
+        if unit.dimension != Dimension::SECONDS || unit.scale >= previous_scale {
+            return None;
         }
-        _ => Err(ParseError::Expected("a duration such as 90s, 10m or 1h")),
+
+        seconds += number.parse::<f64>().ok()? * unit.scale;
+        if after.is_empty() {
+            return Some(seconds);
+        }
+        previous_scale = unit.scale;
+        rest = after;
     }
 }
 

@@ -64,10 +64,16 @@ fn parses_durations() {
         ("2m", 120_000),
         ("2min", 120_000),
         ("1.5 h", 5_400_000),
+        ("1h30m", 5_400_000),
+        ("1h 30min", 5_400_000),
+        ("1d0h1.5s", 86_401_500),
+        ("1m30s500ms", 90_500),
     ] {
         assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)));
     }
-    for invalid in ["", "s", "-1s", "-0", "5M", "5%", "1h30m", "1e9", "infs"] {
+    for invalid in [
+        "", "s", "-1s", "-0", "5M", "5%", "1e9", "infs", "1h30", "30m1h", "1h1h", "1h-5m", "1h5M",
+    ] {
         assert!(parse_duration(invalid).is_err(), "{invalid:?}");
     }
 }
