@@ -2,7 +2,7 @@
 
 use crate::history::{HistoryGap, HistorySource, QUERY_TIMEOUT, UnansweredNode};
 use crate::{Call, Error, Route};
-use peermon_model::{Float, Kind, Labels, Selector, Timestamp, Unit};
+use peermon_model::{Float, Kind, Labels, Pattern, Selector, Timestamp, Unit};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 /// The selectors of one query. Each is matched against many series.
 pub const SELECTORS_MAX: usize = 64;
-/// Their memory, which allows a short pattern in each.
+/// Their memory, which allows a short pattern in each, besides the [allowance](Pattern::allowance) for lists.
 const SELECTOR_BYTES_MAX: usize = 2 << 20;
 
 /// Returns the samples of the matching series as they were measured, from each node's latest values
@@ -81,10 +81,14 @@ pub fn check_selectors(selectors: &[Selector]) -> Result<(), Error> {
         let message = format!("give at most {SELECTORS_MAX} selectors");
         return Err(Error::BadRequest(message));
     }
-    if selectors.iter().map(Selector::memory_bytes).sum::<usize>() > SELECTOR_BYTES_MAX {
+
+    let matchers = selectors.iter().flat_map(Selector::matchers);
+    let text_bytes = matchers.map(|matcher| matcher.value().len()).sum();
+    let bytes_max = SELECTOR_BYTES_MAX + Pattern::allowance(text_bytes);
+    if selectors.iter().map(Selector::memory_bytes).sum::<usize>() > bytes_max {
         return Err(Error::BadRequest(format!(
             "the selectors need more than {} MiB of memory; use fewer patterns",
-            SELECTOR_BYTES_MAX >> 20
+            bytes_max >> 20
         )));
     }
     Ok(())
@@ -117,5 +121,32 @@ impl<'de> Visitor<'de> for SelectorsVisitor {
             check_selectors(&selectors).map_err(de::Error::custom)?;
         }
         Ok(selectors)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_list_gets_more_memory_than_short_patterns() {
+        let parse = |pattern: &str| {
+            format!("{{a=~'{pattern}'}}")
+                .parse::<Selector>()
+                .expect("a selector")
+        };
+        let name = |n: u128| {
+            format!(
+                "{:x}",
+                n.wrapping_mul(u128::MAX / 1_000_003 * 618_033) >> 32
+            )
+        };
+        let list = parse(&format!(
+            "({}):9100",
+            Vec::from_iter((1..2_000).map(name)).join("|")
+        ));
+        assert!(list.memory_bytes() > SELECTOR_BYTES_MAX);
+        assert!(check_selectors(&[list]).is_ok());
+        assert!(check_selectors(&vec![parse(".{999}"); 4]).is_err());
     }
 }

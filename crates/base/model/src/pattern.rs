@@ -3,6 +3,7 @@
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod tree;
 
 use regex_automata::hybrid::dfa::{self, DFA};
 use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
@@ -15,8 +16,14 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-/// The memory of a pattern and one search. It is enough for `.{0,1000}` or `\pL{30}`.
+/// The memory of a pattern and one search, besides its [allowance](Pattern::allowance). It is enough for `.{0,1000}` or
+/// `\pL{30}`.
 const MEMORY_BYTES_MAX: usize = 1 << 20;
+/// A character of a list takes one state, of about 100 bytes.
+const ALLOWANCE_PER_BYTE: usize = 128;
+const ALLOWANCE_BYTES_MAX: usize = 7 << 20;
+/// Parsing takes 16 bytes for each of these. It is enough for a list of 2,000 host names of 100 characters.
+pub(crate) const TEXT_BYTES_MAX: usize = 256 << 10;
 /// The part of that memory which does not depend on the pattern.
 const BASE_BYTES: usize = 2 << 10;
 /// A search has two sets of states and a stack, and two copies of each group's bounds in each state.
@@ -75,7 +82,7 @@ pub enum PatternError {
         text: String,
     },
     /// The pattern would take too much memory or time.
-    #[error("it is too large; use fewer or smaller repetitions, groups and Unicode classes")]
+    #[error("it is too large; use fewer or smaller lists, repetitions, groups and Unicode classes")]
     TooLarge,
 }
 
@@ -92,8 +99,8 @@ impl Pattern {
     ///
     /// # Errors
     ///
-    /// Fails if the syntax is invalid, or if the pattern has more than 4 KiB of text, has more than
-    /// 2,000 [steps](Pattern::steps) or needs more than 1 MiB of memory.
+    /// Fails if the syntax is invalid, or if the pattern has more than 2,000 [steps](Pattern::steps) or needs
+    /// more memory than 1 MiB and its [allowance](Pattern::allowance).
     pub fn new(text: &str) -> Result<Pattern, PatternError> {
         Pattern::compile(text, Extent::Part, WhichCaptures::All)
     }
@@ -128,7 +135,9 @@ impl Pattern {
     }
 
     fn compile(text: &str, extent: Extent, groups: WhichCaptures) -> Result<Pattern, PatternError> {
-        let parsed = syntax::parse(text, extent == Extent::Whole)?;
+        let keeps_order = matches!(groups, WhichCaptures::All);
+        let parsed = syntax::parse(text, extent == Extent::Whole, keeps_order)?;
+        let bytes_max = MEMORY_BYTES_MAX + Pattern::allowance(text.len());
         let hir = match extent {
             Extent::Part => parsed.hir,
             Extent::Whole => Hir::concat(vec![
@@ -139,7 +148,7 @@ impl Pattern {
         };
 
         let config = thompson::Config::new()
-            .nfa_size_limit(Some(MEMORY_BYTES_MAX))
+            .nfa_size_limit(Some(bytes_max))
             .which_captures(groups);
         let nfa = thompson::Compiler::new()
             .configure(config)
@@ -150,7 +159,7 @@ impl Pattern {
         let per_state = SEARCH_BYTES_PER_STATE + bounds * SEARCH_BYTES_PER_BOUND;
         let memory_bytes =
             BASE_BYTES + text.len() + nfa.memory_usage() + nfa.states().len() * per_state;
-        if memory_bytes > MEMORY_BYTES_MAX {
+        if memory_bytes > bytes_max {
             return Err(PatternError::TooLarge);
         }
         Ok(Pattern(Arc::new(Compiled {
@@ -161,6 +170,15 @@ impl Pattern {
             cache: Mutex::new(None),
             dfa: OnceLock::new(),
         })))
+    }
+
+    /// Returns the memory that patterns with this much text may take beyond a fixed limit, up to 7 MiB.
+    ///
+    /// It gives room to a long list, but not to a short pattern that expands.
+    pub fn allowance(text_bytes: usize) -> usize {
+        text_bytes
+            .saturating_mul(ALLOWANCE_PER_BYTE)
+            .min(ALLOWANCE_BYTES_MAX)
     }
 
     /// Returns a pattern that matches exactly `text`.
@@ -218,7 +236,8 @@ impl Pattern {
         result + &text[end..]
     }
 
-    /// Returns the number of characters, classes, assertions and groups, with repetitions written out.
+    /// Returns the number of characters, classes, assertions and groups, with repetitions written out. Of the
+    /// entries of a list that begin with different characters, only the longest counts.
     pub fn steps(&self) -> usize {
         self.0.steps
     }

@@ -10,6 +10,7 @@ pub use matcher::{MatchOperator, Matcher, glob};
 pub use matchers::{Matchers, ParseMatcherError};
 
 use crate::names::{DAEMON_LABEL, NAME_LABEL, Quoted, is_bare_in_query};
+use crate::pattern::TEXT_BYTES_MAX;
 use crate::{LabelSet, SeriesKey};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -18,12 +19,10 @@ use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Enough for a list of 2,000 long host names.
-const TEXT_BYTES_MAX: usize = 128 << 10;
 /// Together, these bound the cost of matching one series.
 const MATCHERS_MAX: usize = 18;
-const PATTERN_BYTES_MAX: usize = 1024;
-/// The memory of the compiled patterns.
+const WILDCARD_BYTES_MAX: usize = 1024;
+/// The memory of the patterns, besides their [allowance](crate::Pattern::allowance).
 const COMPILED_BYTES_MAX: usize = 3 << 19;
 
 /// A Prometheus series selector, such as `node_network_up{device!~"lo|veth.*"}`.

@@ -176,7 +176,7 @@ mod tests {
 
         assert_eq!(memory(&[&"()".repeat(2500)]), None);
         assert_eq!(memory(&["(?:.{200}){200}"]), None);
-        assert_eq!(memory(&[&*"(a)".repeat(30); 16]), None);
+        assert_eq!(memory(&[".{200}"; 16]), None);
     }
 
     #[test]

@@ -3,12 +3,12 @@
 //! That crate's own syntax refuses `\Q`, `\_`, octal escapes, literal braces and `[\w-.]`. It gives
 //! another meaning to `\w`, `\d`, `\s`, `\b` and `\<`, and to `[`, `&&`, `--` and `~~` in a class.
 
-use super::PatternError;
+use super::tree::{Builder, Item, Tree};
+use super::{PatternError, TEXT_BYTES_MAX};
 use regex_syntax::hir::{
     Capture, Class, ClassUnicode, ClassUnicodeRange, Dot, Hir, HirKind, Look, Repetition,
 };
 
-const TEXT_BYTES_MAX: usize = 4 << 10;
 /// This bounds the work of a search for each byte of its text.
 const STEPS_MAX: usize = 2_000;
 /// The parser and the compiler recurse for each group.
@@ -35,7 +35,12 @@ pub(super) struct Parsed {
     pub(super) steps: usize,
 }
 
-pub(super) fn parse(text: &str, dot_matches_newline: bool) -> Result<Parsed, PatternError> {
+/// Parses a pattern. Unless it `keeps_order`, the result only tells whether a whole text matches.
+pub(super) fn parse(
+    text: &str,
+    dot_matches_newline: bool,
+    keeps_order: bool,
+) -> Result<Parsed, PatternError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(PatternError::TooLarge);
     }
@@ -48,13 +53,14 @@ pub(super) fn parse(text: &str, dot_matches_newline: bool) -> Result<Parsed, Pat
         groups: 0,
         names: Vec::new(),
         ranges: 0,
+        builder: Builder::new(keeps_order),
+        lists: 0,
     };
-    let hir = parser.alternatives(0)?;
+    let Tree { hir, steps } = parser.alternatives(0)?;
     if !parser.rest.is_empty() {
         return Err(mistake("unopened parenthesis", parser.rest));
     }
 
-    let steps = count_steps(&hir);
     if steps > STEPS_MAX {
         return Err(PatternError::TooLarge);
     }
@@ -82,22 +88,34 @@ struct Parser<'a> {
     names: Vec<(usize, String)>,
     /// The ranges of all classes so far.
     ranges: usize,
+    builder: Builder,
+    /// The alternatives that were made tries so far.
+    lists: usize,
 }
 
 impl Parser<'_> {
     /// Consumes everything up to the end of the group.
-    fn alternatives(&mut self, depth: usize) -> Result<Hir, PatternError> {
+    fn alternatives(&mut self, depth: usize) -> Result<Tree, PatternError> {
         if depth > DEPTH_MAX {
             return Err(PatternError::TooLarge);
         }
+        let lists = self.lists;
         let mut alternatives = vec![self.sequence(depth)?];
         while self.eat("|") {
+            self.builder.count()?;
             alternatives.push(self.sequence(depth)?);
         }
-        Ok(Hir::alternation(alternatives))
+
+        // A trie within a trie would multiply the depth of the tree.
+        let rows = Vec::from_iter(alternatives.iter().map(Vec::as_slice));
+        if self.lists > lists || !Builder::is_list(rows.len()) {
+            return self.builder.alternatives(&rows);
+        }
+        self.lists += 1;
+        self.builder.list(rows, 0)
     }
 
-    fn sequence(&mut self, depth: usize) -> Result<Hir, PatternError> {
+    fn sequence(&mut self, depth: usize) -> Result<Vec<Item>, PatternError> {
         let mut items = Vec::new();
         let mut follows_repetition = false;
         while !self.rest.is_empty() && !self.rest.starts_with(['|', ')']) {
@@ -114,14 +132,17 @@ impl Parser<'_> {
             }
             let repeated = items.pop();
             let repeated = repeated.ok_or_else(|| mistake("nothing to repeat", start))?;
-            items.push(Hir::repetition(Repetition {
+            let Tree { hir, steps } = self.builder.sequence(&[repeated])?;
+            let hir = Hir::repetition(Repetition {
                 min,
                 max,
                 greedy: self.eat("?") == self.flags.is_lazy,
-                sub: Box::new(repeated),
-            }));
+                sub: Box::new(hir),
+            });
+            let steps = steps.saturating_mul(max.unwrap_or(min).max(1) as usize);
+            items.push(self.builder.item(hir, steps)?);
         }
-        Ok(Hir::concat(items))
+        Ok(items)
     }
 
     /// Consumes an operator such as `+` or `{1,2}`, and returns its bounds. Any other brace is a
@@ -143,7 +164,7 @@ impl Parser<'_> {
     }
 
     /// Consumes anything but an operator. Flags add nothing to `items`, and `\Q` adds each character.
-    fn item(&mut self, depth: usize, items: &mut Vec<Hir>) -> Result<(), PatternError> {
+    fn item(&mut self, depth: usize, items: &mut Vec<Item>) -> Result<(), PatternError> {
         if self.eat(r"\Q") {
             let (quoted, rest) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
             self.rest = rest;
@@ -151,16 +172,17 @@ impl Parser<'_> {
         } else if self.rest.starts_with('(') {
             items.extend(self.group(depth)?);
         } else if self.rest.starts_with('[') {
-            items.push(Hir::class(Class::Unicode(self.bracket_class()?)));
+            let class = Class::Unicode(self.bracket_class()?);
+            items.push(self.builder.item(Hir::class(class), 1)?);
         } else if self.eat(".") {
-            items.push(Hir::dot(match self.flags.dot_matches_newline {
+            items.push(Item::Dot(match self.flags.dot_matches_newline {
                 true => Dot::AnyChar,
                 false => Dot::AnyCharExceptLF,
             }));
         } else if let Some(look) = self.assertion() {
-            items.push(Hir::look(look));
+            items.push(self.builder.item(Hir::look(look), 1)?);
         } else if let Some(class) = self.escaped_class()? {
-            items.push(Hir::class(Class::Unicode(class)));
+            items.push(self.builder.item(Hir::class(Class::Unicode(class)), 1)?);
         } else {
             let c = self.character()?;
             items.push(self.literal(c));
@@ -186,7 +208,7 @@ impl Parser<'_> {
     }
 
     /// Consumes a group. Returns `None` for `(?i)`, which sets flags for the rest of the outer group.
-    fn group(&mut self, depth: usize) -> Result<Option<Hir>, PatternError> {
+    fn group(&mut self, depth: usize) -> Result<Option<Item>, PatternError> {
         let start = self.rest;
         let outer_flags = self.flags;
         let mut number = None;
@@ -211,19 +233,21 @@ impl Parser<'_> {
             number = Some(self.groups);
         }
 
-        let inner = self.alternatives(depth + 1)?;
+        let Tree { hir, steps } = self.alternatives(depth + 1)?;
         if !self.eat(")") {
             return Err(mistake("unclosed group", start));
         }
         self.flags = outer_flags;
-        Ok(Some(match number {
+        let hir = match number {
             Some(index) => Hir::capture(Capture {
                 index,
                 name: None,
-                sub: Box::new(inner),
+                sub: Box::new(hir),
             }),
-            None => inner,
-        }))
+            None => hir,
+        };
+        let steps = steps.saturating_add(number.is_some().into());
+        self.builder.item(hir, steps).map(Some)
     }
 
     /// Consumes flags such as `i-s`.
@@ -352,12 +376,11 @@ impl Parser<'_> {
         Ok(class)
     }
 
-    fn literal(&self, c: char) -> Hir {
-        let mut class = ClassUnicode::new([ClassUnicodeRange::new(c, c)]);
-        if self.flags.ignores_case {
-            class.case_fold_simple();
+    fn literal(&self, c: char) -> Item {
+        match self.flags.ignores_case {
+            true => Item::any_case(c),
+            false => Item::Char(c),
         }
-        Hir::class(Class::Unicode(class))
     }
 
     /// Consumes a character, or an escape that stands for one.
@@ -405,20 +428,6 @@ fn look_up(definition: &str) -> Option<ClassUnicode> {
             Some(ClassUnicode::new([ClassUnicodeRange::new(c, c)]))
         }
         _ => None,
-    }
-}
-
-fn count_steps(hir: &Hir) -> usize {
-    match hir.kind() {
-        HirKind::Empty | HirKind::Class(_) | HirKind::Look(_) => 1,
-        HirKind::Literal(literal) => String::from_utf8_lossy(&literal.0).chars().count(),
-        HirKind::Capture(group) => count_steps(&group.sub).saturating_add(1),
-        HirKind::Repetition(Repetition { min, max, sub, .. }) => {
-            count_steps(sub).saturating_mul(max.unwrap_or(*min).max(1) as usize)
-        }
-        HirKind::Concat(parts) | HirKind::Alternation(parts) => {
-            parts.iter().map(count_steps).fold(0, usize::saturating_add)
-        }
     }
 }
 

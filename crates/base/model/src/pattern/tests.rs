@@ -71,7 +71,9 @@ fn expensive_patterns_are_refused() {
         "(.*)".repeat(300),
         format!("[{}]", r"\pL".repeat(100)),
         "(".repeat(100) + &")".repeat(100),
-        "a".repeat(5_000),
+        "a?".repeat(5_000),
+        "a|".repeat(100_000),
+        names(8_000).join("|"),
     ] {
         let error = Pattern::new(&text).err();
         assert_eq!(error, Some(PatternError::TooLarge), "{text:.20}");
@@ -107,6 +109,82 @@ fn long_texts_match_as_they_do_without_the_dfa() -> Result<(), PatternError> {
                 Some(has_dfa),
                 "{source}"
             );
+        }
+    }
+    Ok(())
+}
+
+/// Returns distinct names that have little in common.
+fn names(count: u64) -> Vec<String> {
+    let name = |n: u64| {
+        format!(
+            "{:x}-{n}.site{}.example.org",
+            n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32,
+            n % 2
+        )
+    };
+    (0..count).map(name).collect()
+}
+
+#[test]
+fn long_list_works_anywhere_in_a_pattern() -> Result<(), PatternError> {
+    let names = names(2_000);
+    let plain = names.join("|");
+    let escaped = plain.replace('.', r"\.");
+    for text in [
+        format!("({escaped}):9100"),
+        format!("^({escaped})(:[0-9]+)?$"),
+        format!(".*({escaped}).*"),
+        format!("(?i)({escaped}):.*"),
+        format!("({plain}):9100"),
+        escaped.replace('|', ":.*|") + ":.*",
+    ] {
+        for pattern in [Pattern::matcher(&text)?, Pattern::anchored(&text)?] {
+            for name in names.iter().step_by(97) {
+                assert!(pattern.is_match(&format!("{name}:9100")), "{text:.40}");
+                assert!(!pattern.is_match(&format!("{}:9100", &name[..name.len() - 1])));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn list_matches_like_its_first_entry_that_does() -> Result<(), PatternError> {
+    const PARTS: [&str; 12] = [
+        "a", "a", "a", "b", "b", "b", "1", "A", ".", "a*", "b??", "[ab]",
+    ];
+    let mut state = 1_u64;
+    let mut below = |count: usize| {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (state >> 33) as usize % count
+    };
+
+    for round in 0..300 {
+        let [start, end] = [(); 2].map(|()| PARTS[below(PARTS.len())].repeat(below(2)));
+        let flags = ["", "(?i)"][round % 2];
+        let entries = Vec::from_iter((0..8 + below(40)).map(|_| {
+            let middle = String::from_iter((0..below(5)).map(|_| PARTS[below(PARTS.len())]));
+            format!("{start}{middle}{end}")
+        }));
+        let list = entries.join("|");
+        let first = Pattern::anchored(&format!("{flags}({list}).*"))?;
+        let whole = Pattern::matcher(&format!("{flags}{list}"))?;
+        let mut singles = Vec::new();
+        for entry in &entries {
+            let first = Pattern::anchored(&format!("{flags}({entry}).*"))?;
+            singles.push((first, Pattern::anchored(&format!("{flags}{entry}"))?));
+        }
+
+        for _ in 0..20 {
+            let text = String::from_iter((0..below(7)).map(|_| ['a', 'b', 'A', '1'][below(4)]));
+            let group = |pattern: &Pattern| Some(pattern.captures(&text)?.get(1)?.len());
+            let expected = singles.iter().find_map(|(single, _)| group(single));
+            assert_eq!(group(&first), expected, "{flags}{list} {text}");
+            let expected = singles.iter().any(|(_, single)| single.is_match(&text));
+            assert_eq!(whole.is_match(&text), expected, "{flags}{list} {text}");
         }
     }
     Ok(())

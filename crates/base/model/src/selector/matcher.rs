@@ -65,14 +65,12 @@ impl Matcher {
         Matcher::new(label, pattern, Test::Glob)
     }
 
-    /// Returns a matcher for a pattern that only lists values, which needs no compiling.
-    pub(super) fn list(label: &str, pattern: &str) -> Option<Matcher> {
-        let values = literal_alternatives(pattern)?;
-        Some(Matcher::new(label, pattern, Test::OneOf(values)))
-    }
-
+    /// A pattern that only lists values is not compiled.
     pub(super) fn regex(label: &str, pattern: &str) -> Result<Matcher, PatternError> {
-        let test = Test::Regex(Pattern::matcher(pattern)?);
+        let test = match literal_alternatives(pattern) {
+            Some(values) => Test::OneOf(values),
+            None => Test::Regex(Pattern::matcher(pattern)?),
+        };
         Ok(Matcher::new(label, pattern, test))
     }
 

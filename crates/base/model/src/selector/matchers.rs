@@ -64,8 +64,7 @@ impl Matchers {
     ) -> Result<(), ParseMatcherError> {
         let matcher = match operator {
             MatchOperator::Equal | MatchOperator::NotEqual => Matcher::equal(label, value),
-            _ => Matcher::list(label, value)
-                .map_or_else(|| Matcher::regex(label, value), Ok)
+            _ => Matcher::regex(label, value)
                 .map_err(|error| ParseMatcherError::Pattern(label.into(), error))?,
         };
         let is_negated = matches!(operator, MatchOperator::NotEqual | MatchOperator::NotRegex);
@@ -95,9 +94,11 @@ impl Matchers {
             return Err(ParseMatcherError::TooMany);
         }
         let mut bytes = 0;
+        let mut text_bytes = 0;
         for matcher in self.iter().chain(other.iter()) {
             bytes += matcher.memory_bytes();
-            if bytes > super::COMPILED_BYTES_MAX {
+            text_bytes += matcher.value().len();
+            if bytes > super::COMPILED_BYTES_MAX + Pattern::allowance(text_bytes) {
                 return Err(ParseMatcherError::Pattern(
                     matcher.label().into(),
                     PatternError::TooLarge,

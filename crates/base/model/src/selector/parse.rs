@@ -1,10 +1,10 @@
 //! The syntax of selectors.
 
 use super::{
-    COMPILED_BYTES_MAX, MATCHERS_MAX, MatchOperator, Matcher, PATTERN_BYTES_MAX, TEXT_BYTES_MAX,
+    COMPILED_BYTES_MAX, MATCHERS_MAX, MatchOperator, Matcher, TEXT_BYTES_MAX, WILDCARD_BYTES_MAX,
 };
-use crate::PatternError;
 use crate::names::{NAME_LABEL, is_bare_label_char, is_bare_name_char};
+use crate::{Pattern, PatternError};
 
 const QUOTES: [char; 3] = ['"', '\'', '`'];
 /// Longer operators come first.
@@ -33,8 +33,8 @@ pub(super) fn matchers(text: &str) -> Result<Vec<Matcher>, String> {
 
     let mut parser = Parser {
         rest: list.trim_start(),
-        pattern_bytes: 0,
-        compiled_bytes: 0,
+        wildcard_bytes: 0,
+        memory_left: COMPILED_BYTES_MAX + Pattern::allowance(text.len()),
     };
     let mut matchers = Vec::new();
     if !name.is_empty() {
@@ -57,8 +57,8 @@ pub(super) fn matchers(text: &str) -> Result<Vec<Matcher>, String> {
 struct Parser<'a> {
     /// The text that remains between the braces, without leading spaces.
     rest: &'a str,
-    pattern_bytes: usize,
-    compiled_bytes: usize,
+    wildcard_bytes: usize,
+    memory_left: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -117,33 +117,21 @@ impl<'a> Parser<'a> {
         if !value.contains('*') {
             return Ok(Matcher::equal(label, value));
         }
-        self.count_pattern(value)?;
+        self.wildcard_bytes += value.len();
+        if self.wildcard_bytes > WILDCARD_BYTES_MAX {
+            return Err(format!(
+                "its values with `*` are longer than {WILDCARD_BYTES_MAX} bytes; use =~"
+            ));
+        }
         Ok(Matcher::glob(label, value))
     }
 
     fn regex(&mut self, label: &str, pattern: &str) -> Result<Matcher, String> {
-        if let Some(list) = Matcher::list(label, pattern) {
-            return Ok(list);
-        }
-        self.count_pattern(pattern)?;
         let describe = |error: PatternError| format!("the pattern for {label} is invalid: {error}");
         let matcher = Matcher::regex(label, pattern).map_err(describe)?;
-        self.compiled_bytes += matcher.memory_bytes();
-        if self.compiled_bytes > COMPILED_BYTES_MAX {
-            return Err(describe(PatternError::TooLarge));
-        }
+        let left = self.memory_left.checked_sub(matcher.memory_bytes());
+        self.memory_left = left.ok_or_else(|| describe(PatternError::TooLarge))?;
         Ok(matcher)
-    }
-
-    fn count_pattern(&mut self, pattern: &str) -> Result<(), String> {
-        self.pattern_bytes += pattern.len();
-        if self.pattern_bytes > PATTERN_BYTES_MAX {
-            return Err(format!(
-                "its patterns are longer than {PATTERN_BYTES_MAX} bytes, which only a plain list \
-                 such as a|b\\\\.c may be"
-            ));
-        }
-        Ok(())
     }
 
     /// Consumes a string if one follows. Backticks enclose a string without escapes.

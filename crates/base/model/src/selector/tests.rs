@@ -95,6 +95,20 @@ fn a_list_of_all_nodes_needs_no_pattern() {
 }
 
 #[test]
+fn a_list_of_all_nodes_can_have_a_port() {
+    let names = Vec::from_iter((0..2000).map(|n| format!(r"gpu{n}\.hpc\.example\.org")));
+    let text = format!(
+        "{{instance=~{}}}",
+        Quoted(&format!("({}):9100", names.join("|")))
+    );
+    let selector = parse(&text);
+    assert!(selector.matches_label("instance", "gpu1999.hpc.example.org:9100"));
+    assert!(!selector.matches_label("instance", "gpu2000.hpc.example.org:9100"));
+    assert!(selector.memory_bytes() < 512 << 10);
+    assert!(text.parse::<Matchers>().is_ok());
+}
+
+#[test]
 fn a_pattern_can_limit_the_length_of_a_name() {
     for text in [r#"a{b=~"(.{1,255})"}"#, r#"a{b=~"[a-zA-Z0-9_.-]{1,255}"}"#] {
         assert!(parse(text).matches_label("b", &"x".repeat(255)));
@@ -104,7 +118,7 @@ fn a_pattern_can_limit_the_length_of_a_name() {
 
 #[test]
 fn malformed_and_expensive_selectors_are_rejected() {
-    let long = format!("{{a=~\"{}\"}}", "(.*)".repeat(300));
+    let long = format!("{{a=~\"{}\"}}", "(.*)".repeat(1_500));
     let many = format!("a{{{}}}", "b=c,".repeat(20));
     for text in [
         "",
