@@ -1,5 +1,6 @@
 //! The checked form of a query.
 
+use crate::formula::Formulas;
 use crate::functions::{self, Function};
 use crate::{Error, Grid, Millis, ValueType};
 use peermon_model::Selector;
@@ -29,13 +30,42 @@ pub(crate) struct Selection {
     pub(crate) span: Range<usize>,
     pub(crate) selector: Selector,
     pub(crate) timing: Timing,
+    pub(crate) formulas: Formulas,
 }
 
-/// The `@` and `offset` modifiers.
+/// The modifiers of a selector or subquery.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Timing {
     pub(crate) at: Option<At>,
     pub(crate) offset: Millis,
+    /// Only a selector can have them.
+    pub(crate) edges: Option<Edges>,
+}
+
+/// How a selector finds values for the exact start and end of its window, from the samples around them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Edges {
+    /// It takes the latest sample.
+    Anchored,
+    /// It interpolates between the samples on both sides.
+    Smoothed,
+}
+
+impl Edges {
+    pub(crate) fn keyword(self) -> &'static str {
+        match self {
+            Edges::Anchored => "anchored",
+            Edges::Smoothed => "smoothed",
+        }
+    }
+
+    /// Lists the functions that accept such a window.
+    pub(crate) fn functions(self) -> &'static [&'static str] {
+        match self {
+            Edges::Anchored => &["changes", "delta", "increase", "rate", "resets"],
+            Edges::Smoothed => &["delta", "increase", "rate"],
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,6 +92,7 @@ pub(crate) struct Subquery {
     pub(crate) range: Millis,
     pub(crate) step: Millis,
     pub(crate) timing: Timing,
+    pub(crate) formulas: Formulas,
 }
 
 impl Subquery {
@@ -99,6 +130,9 @@ pub(crate) enum Operator {
     Modulo,
     Power,
     Atan2,
+    BitAnd,
+    BitOr,
+    BitXor,
     Equal,
     NotEqual,
     Less,
@@ -116,7 +150,7 @@ pub(crate) const SUM: u8 = 4;
 pub(crate) const POWER: u8 = 6;
 
 /// Each operator with its text and its precedence. A higher one binds more tightly.
-pub(crate) const OPERATORS: [(Operator, &str, u8); 16] = [
+pub(crate) const OPERATORS: [(Operator, &str, u8); 19] = [
     (Operator::Or, "or", 1),
     (Operator::And, "and", 2),
     (Operator::Unless, "unless", 2),
@@ -132,6 +166,9 @@ pub(crate) const OPERATORS: [(Operator, &str, u8); 16] = [
     (Operator::Divide, "/", 5),
     (Operator::Modulo, "%", 5),
     (Operator::Atan2, "atan2", 5),
+    (Operator::BitAnd, "bitand", 5),
+    (Operator::BitOr, "bitor", 5),
+    (Operator::BitXor, "bitxor", 5),
     (Operator::Power, "^", POWER),
 ];
 
@@ -296,17 +333,47 @@ impl Expr {
     }
 
     /// Returns the modifiers of this expression itself, if it can have any.
-    pub(crate) fn timing_mut(&mut self) -> Option<&mut Timing> {
+    pub(crate) fn modifiers_mut(&mut self) -> Option<(&mut Timing, &mut Formulas)> {
         match self {
-            Expr::Instant(selection) | Expr::Range(selection, _) => Some(&mut selection.timing),
-            Expr::Subquery(subquery) => Some(&mut subquery.timing),
+            Expr::Instant(one) | Expr::Range(one, _) => Some((&mut one.timing, &mut one.formulas)),
+            Expr::Subquery(one) => Some((&mut one.timing, &mut one.formulas)),
             _ => None,
         }
     }
 
+    /// Returns whether a duration of this expression itself uses `step()` or `range()`.
+    pub(crate) fn has_formula(&self) -> bool {
+        match self {
+            Expr::Instant(selection) | Expr::Range(selection, _) => !selection.formulas.is_empty(),
+            Expr::Subquery(subquery) => !subquery.formulas.is_empty(),
+            _ => false,
+        }
+    }
+
+    /// Computes the durations that use `step()` or `range()`, given the steps of the whole query.
+    pub(crate) fn resolve_durations(&mut self, grid: Grid) -> Result<(), Error> {
+        match self {
+            Expr::Instant(one) => {
+                let values = [&mut 0, &mut 0, &mut one.timing.offset];
+                one.formulas.resolve(grid, values)?;
+            }
+            Expr::Range(one, range) => {
+                let values = [range, &mut 0, &mut one.timing.offset];
+                one.formulas.resolve(grid, values)?;
+            }
+            Expr::Subquery(one) => {
+                let values = [&mut one.range, &mut one.step, &mut one.timing.offset];
+                one.formulas.resolve(grid, values)?;
+            }
+            _ => {}
+        }
+        let mut children = self.children_mut().into_iter();
+        children.try_for_each(|child| child.resolve_durations(grid))
+    }
+
     /// Replaces `@ start()` and `@ end()` with the times of the whole query.
     pub(crate) fn pin(&mut self, grid: Grid) {
-        if let Some(timing) = self.timing_mut() {
+        if let Some((timing, _)) = self.modifiers_mut() {
             match timing.at {
                 Some(At::Start) => timing.at = Some(At::Time(grid.start())),
                 Some(At::End) => timing.at = Some(At::Time(grid.end())),

@@ -30,6 +30,7 @@ mod buffer;
 mod column;
 mod error;
 mod eval;
+mod formula;
 mod functions;
 mod grid;
 mod labels;

@@ -46,7 +46,7 @@ impl Query {
                 if OF_TWO_SAMPLES.contains(&function.name)
                     && matches!(
                         arguments.first(),
-                        Some(Expr::Range(_, ..=SAMPLE_INTERVAL_MIN))
+                        Some(Expr::Range(selection, ..=SAMPLE_INTERVAL_MIN)) if selection.timing.edges.is_none()
                     ) =>
             {
                 found = Some(

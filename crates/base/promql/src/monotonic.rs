@@ -2,7 +2,7 @@
 //!
 //! It accepts only the forms that it can prove, and assumes that summed values are not negative.
 
-use crate::ast::{Aggregator, Expr, Operator};
+use crate::ast::{Aggregator, Edges, Expr, Operator};
 
 /// The way in which a value can change if samples are added.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,9 @@ pub(crate) fn holds_with_more_samples(expr: &Expr) -> bool {
 fn moves(expr: &Expr, direction: Direction) -> bool {
     let is_up = direction == Direction::Up;
     match expr {
-        Expr::Number(_) | Expr::Instant(_) => true,
+        Expr::Number(_) => true,
+        Expr::Instant(_) | Expr::Call(..) if expr.any(&is_smoothed) => false,
+        Expr::Instant(_) => true,
         Expr::Call(function, arguments) if matches!(arguments[..], [Expr::Range(..)]) => {
             match function.name {
                 "changes" | "count_over_time" | "increase" | "max_over_time" | "rate"
@@ -65,6 +67,11 @@ fn moves(expr: &Expr, direction: Direction) -> bool {
         },
         _ => false,
     }
+}
+
+/// A further sample can move an interpolated value either way.
+fn is_smoothed(expr: &Expr) -> bool {
+    matches!(expr, Expr::Instant(one) | Expr::Range(one, _) if one.timing.edges == Some(Edges::Smoothed))
 }
 
 #[cfg(test)]

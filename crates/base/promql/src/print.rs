@@ -4,6 +4,7 @@ use crate::Millis;
 use crate::ast::{
     AGGREGATORS, Aggregate, At, Binary, Expr, Grouping, OPERATORS, Operator, Side, Timing,
 };
+use crate::formula::{Formula, Formulas};
 use peermon_model::names::{Quoted, is_identifier};
 use std::fmt::{self, Display, Formatter};
 
@@ -56,19 +57,24 @@ impl Display for Expr {
             }
             Expr::Number(value) => f.write_str(&format_number(*value)),
             Expr::Text(text) => Quoted(text).fmt(f),
-            Expr::Instant(s) => write!(f, "{}{}", s.selector.to_promql(), s.timing),
+            Expr::Instant(s) => {
+                f.write_str(&s.selector.to_promql())?;
+                modifiers(f, s.timing, &s.formulas)
+            }
             Expr::Range(s, range) => {
-                let range = format_duration(*range);
-                write!(f, "{}[{range}]{}", s.selector.to_promql(), s.timing)
+                let range = length(*range, s.formulas.range.as_deref());
+                write!(f, "{}[{range}]", s.selector.to_promql())?;
+                modifiers(f, s.timing, &s.formulas)
             }
             Expr::Subquery(subquery) => {
                 let has_modifier = matches!(&subquery.expr, Expr::Instant(selection)
                     if selection.timing != Timing::default());
                 let is_compound = has_modifier || precedence(&subquery.expr) < u8::MAX;
                 operand(f, &subquery.expr, is_compound)?;
-                let range = format_duration(subquery.range);
-                let step = format_duration(subquery.step);
-                write!(f, "[{range}:{step}]{}", subquery.timing)
+                let range = length(subquery.range, subquery.formulas.range.as_deref());
+                let step = length(subquery.step, subquery.formulas.step.as_deref());
+                write!(f, "[{range}:{step}]")?;
+                modifiers(f, subquery.timing, &subquery.formulas)
             }
             Expr::Negate(expr) => {
                 f.write_str("-")?;
@@ -85,19 +91,28 @@ impl Display for Expr {
     }
 }
 
-impl Display for Timing {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        match self.at {
-            None => {}
-            Some(At::Start) => f.write_str(" @ start()")?,
-            Some(At::End) => f.write_str(" @ end()")?,
-            Some(At::Time(time)) => write!(f, " @ {}", time as f64 / 1000.0)?,
-        }
-        if self.offset != 0 {
-            write!(f, " offset {}", format_duration(self.offset))?;
-        }
-        Ok(())
+fn length(value: Millis, formula: Option<&Formula>) -> String {
+    formula.map_or_else(|| format_duration(value), Formula::to_string)
+}
+
+fn modifiers(f: &mut Formatter<'_>, timing: Timing, formulas: &Formulas) -> fmt::Result {
+    if let Some(edges) = timing.edges {
+        write!(f, " {}", edges.keyword())?;
     }
+    match timing.at {
+        None => {}
+        Some(At::Start) => f.write_str(" @ start()")?,
+        Some(At::End) => f.write_str(" @ end()")?,
+        Some(At::Time(time)) => write!(f, " @ {}", time as f64 / 1000.0)?,
+    }
+    if timing.offset != 0 {
+        write!(
+            f,
+            " offset {}",
+            length(timing.offset, formulas.offset.as_deref())
+        )?;
+    }
+    Ok(())
 }
 
 impl Display for Binary {

@@ -176,6 +176,21 @@ impl Query {
         Query::from_expr(expr)
     }
 
+    /// Returns the query with the durations that it has as an instant query, in which `step()` and `range()` are zero.
+    /// A range query of the result then gives what this one does at each instant.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Range`] if that makes a window empty.
+    pub fn for_instants(self) -> Result<Query, Error> {
+        if !self.expr.any(&Expr::has_formula) {
+            return Ok(self);
+        }
+        let mut expr = Expr::clone(&self.expr);
+        expr.resolve_durations(Grid::EPOCH)?;
+        Ok(Query::from_expr(expr))
+    }
+
     /// Returns whether each series of the result depends only on the series of one `instance`, and
     /// keeps that label. Each node can then evaluate the whole query over its own series.
     pub fn is_per_instance(&self) -> bool {
@@ -310,7 +325,7 @@ impl Query {
     ///
     /// Returns [`Error::Limit`] if a subquery has too many steps.
     pub fn reads(&self, grid: Grid) -> Result<Vec<Read>, Error> {
-        reads::all(&self.pinned(grid), grid)
+        reads::all(&*self.pinned(grid)?, grid)
     }
 
     /// Evaluates the query over one storage.
@@ -325,7 +340,7 @@ impl Query {
         storage: &dyn Storage,
         budget: &dyn Budget,
     ) -> Result<Answer, Error> {
-        Evaluator::new(storage, budget).answer(&self.pinned(grid), grid)
+        Evaluator::new(storage, budget).answer(&*self.pinned(grid)?, grid)
     }
 
     /// Divides the query into parts that the nodes evaluate, and what remains.
@@ -334,7 +349,7 @@ impl Query {
     ///
     /// Returns [`Error::Limit`] if a subquery has too many steps.
     pub fn plan(&self, grid: Grid) -> Result<Plan, Error> {
-        Plan::new(self.pinned(grid).into_owned(), grid)
+        Plan::new(self.pinned(grid)?.into_owned(), grid)
     }
 
     /// Estimates the memory of the query, in bytes.
@@ -345,12 +360,16 @@ impl Query {
         self.text.len() + self.text.len().min(1200) * BYTES_PER_CHARACTER + selectors.sum::<usize>()
     }
 
-    fn pinned(&self, grid: Grid) -> Cow<'_, Expr> {
+    /// Returns the expression with the times and durations that depend on the steps of the query.
+    pub(crate) fn pinned(&self, grid: Grid) -> Result<Cow<'_, Expr>, Error> {
         let mut expr = Cow::Borrowed(&*self.expr);
         if expr.any(&|expr| matches!(expr.at(), Some(At::Start | At::End))) {
             expr.to_mut().pin(grid);
         }
-        expr
+        if expr.any(&Expr::has_formula) {
+            expr.to_mut().resolve_durations(grid)?;
+        }
+        Ok(expr)
     }
 }
 

@@ -1,16 +1,27 @@
 //! Which samples each selector of an expression needs.
 
-use crate::ast::{Expr, Selection};
+use crate::ast::{Edges, Expr, Selection};
 use crate::{Detail, Error, Grid, LOOKBACK, Millis, Read};
 
 /// Returns the read of an instant selector.
 pub(crate) fn instant(selection: &Selection, grid: Grid) -> Read {
-    read(selection, grid, LOOKBACK, Detail::Latest)
+    match selection.timing.edges {
+        Some(Edges::Smoothed) => range(selection, 0, grid),
+        _ => read(selection, grid, LOOKBACK, Detail::Latest),
+    }
 }
 
 /// Returns the read of a range selector.
 pub(crate) fn range(selection: &Selection, range: Millis, grid: Grid) -> Read {
-    read(selection, grid, range, Detail::Window)
+    let (before, after) = match selection.timing.edges {
+        None => (0, 0),
+        Some(Edges::Anchored) => (LOOKBACK, 0),
+        Some(Edges::Smoothed) => (LOOKBACK, LOOKBACK),
+    };
+    let mut read = read(selection, grid, before + range, Detail::Window);
+    read.end += after;
+    read.window += after;
+    read
 }
 
 /// Returns the read of a range selector within `min_over_time` or `max_over_time`.

@@ -3,9 +3,11 @@
 
 mod recent;
 
-use crate::ast::{At, Expr};
+use crate::ast::{At, Edges, Expr};
 use crate::column::ENTRY_BYTES;
-use crate::{Error, Grid, Millis, Query, Read, Storage, Visitor, matches_series, series_labels};
+use crate::{
+    Error, Grid, LOOKBACK, Millis, Query, Read, Storage, Visitor, matches_series, series_labels,
+};
 use peermon_model::Principal;
 use peermon_model::{Bucket, HostTargets, LabelSet, Point, Selector, Series, SeriesKey};
 use recent::{Recent, Retention};
@@ -67,7 +69,7 @@ impl Buffer {
             return Err(Error::Range(message.into()));
         }
         let mut reaches = Vec::new();
-        collect_reaches(&query.expr, 0, &mut reaches);
+        collect_reaches(&*query.pinned(Grid::EPOCH)?, 0, &mut reaches);
         let reads = query.reads(Grid::EPOCH)?.into_iter().zip(reaches);
         Ok(Buffer {
             tracks: reads.map(|(read, reach)| Track::new(read, reach)).collect(),
@@ -419,8 +421,13 @@ impl Entry {
 /// Appends, for each selector, how long before the evaluation time its oldest window starts.
 fn collect_reaches(expr: &Expr, outer: Millis, reaches: &mut Vec<Millis>) {
     let reach = match expr {
-        Expr::Instant(selection) => outer + selection.timing.offset,
-        Expr::Range(selection, range) => outer + selection.timing.offset + range,
+        Expr::Instant(one) if one.timing.edges == Some(Edges::Smoothed) => {
+            outer + one.timing.offset + LOOKBACK
+        }
+        Expr::Instant(one) => outer + one.timing.offset,
+        Expr::Range(one, range) => {
+            outer + one.timing.offset + range + one.timing.edges.map_or(0, |_| LOOKBACK)
+        }
         Expr::Subquery(subquery) => outer + subquery.timing.offset + subquery.range,
         _ => outer,
     };

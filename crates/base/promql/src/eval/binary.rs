@@ -250,7 +250,7 @@ impl Binary {
 impl Operator {
     /// Applies an arithmetic operator. A comparison gives 1 or 0.
     #[inline]
-    pub(super) fn apply(self, left: f64, right: f64) -> f64 {
+    pub(crate) fn apply(self, left: f64, right: f64) -> f64 {
         match self {
             Operator::Add => left + right,
             Operator::Subtract => left - right,
@@ -259,6 +259,9 @@ impl Operator {
             Operator::Modulo => left % right,
             Operator::Power => left.powf(right),
             Operator::Atan2 => left.atan2(right),
+            Operator::BitAnd => bitwise(left, right, |a, b| a & b),
+            Operator::BitOr => bitwise(left, right, |a, b| a | b),
+            Operator::BitXor => bitwise(left, right, |a, b| a ^ b),
             Operator::Equal => (left == right).into(),
             Operator::NotEqual => (left != right).into(),
             Operator::Less => (left < right).into(),
@@ -270,4 +273,14 @@ impl Operator {
             }
         }
     }
+}
+
+/// Gives NaN unless both operands are whole numbers from 0 to 2^53 - 1, as Prometheus does.
+fn bitwise(left: f64, right: f64, apply: fn(u64, u64) -> u64) -> f64 {
+    const END: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    let is_exact = |value: f64| (0.0..END).contains(&value) && value.fract() == 0.0;
+    if !is_exact(left) || !is_exact(right) {
+        return f64::NAN;
+    }
+    apply(left as u64, right as u64) as f64
 }

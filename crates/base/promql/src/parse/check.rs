@@ -1,7 +1,7 @@
 //! The type rules of Prometheus 3. The evaluator relies on them, for example to index arguments.
 
 use crate::ValueType::{Matrix, Scalar, String as Text, Vector};
-use crate::ast::{Aggregator, Binary, Expr, Grouping, Operator};
+use crate::ast::{Aggregator, Binary, Edges, Expr, Grouping, Operator};
 use crate::functions::{Body, Function, Special};
 use crate::{Error, ValueType, labels};
 use std::ops::RangeInclusive;
@@ -22,6 +22,12 @@ pub(super) enum Violation {
     ModifierBeforeRange(&'static str),
     #[error("{0} may not be set multiple times")]
     RepeatedModifier(&'static str),
+    #[error("{0} modifier must be preceded by a selector")]
+    EdgesOperand(&'static str),
+    #[error("anchored and smoothed modifiers cannot be used together")]
+    BothEdges,
+    #[error("{} modifier can only be used with {}", .0.keyword(), .0.functions().join(", "))]
+    EdgesFunction(Edges),
     /// The operands do not suit their operator, function or aggregation.
     #[error("{0}")]
     Operands(String),
@@ -113,6 +119,15 @@ pub(super) fn call(function: &Function, arguments: &[Expr]) -> Result<(), Violat
         return Err(Violation::Operands(message));
     }
     argument_types(arguments, types, &format!("call to function '{name}'"))?;
+
+    for argument in arguments {
+        if let Expr::Range(selection, _) = argument
+            && let Some(edges) = selection.timing.edges
+            && !edges.functions().contains(&name)
+        {
+            return Err(Violation::EdgesFunction(edges));
+        }
+    }
 
     if function.is(Special::LabelReplace) {
         labels::Replace::new(arguments)?;

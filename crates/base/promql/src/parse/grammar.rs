@@ -7,6 +7,7 @@ use super::check::{self, Violation};
 use super::scan::{Infix, Kind, Suffix, Token};
 use super::{syntax, syntax_with_hint};
 use crate::ast::{Aggregate, Aggregator, Binary, Expr, Grouping, POWER, Subquery, Timing};
+use crate::formula::Formulas;
 use crate::functions::{Body, Function};
 use crate::{Error, ValueType};
 use std::ops::Range;
@@ -61,7 +62,7 @@ impl<'a> Parser<'a> {
         };
         while let Some(Kind::Suffix(suffix)) = self.peek() {
             self.advance();
-            left = self.suffix(left, *suffix)?;
+            left = self.suffix(left, suffix.clone())?;
         }
 
         while let Some(Kind::Infix(infix)) = self.peek()
@@ -190,14 +191,16 @@ impl<'a> Parser<'a> {
     fn suffix(&self, mut node: Node, suffix: Suffix) -> Result<Node, Error> {
         match suffix {
             Suffix::Range(range) => {
-                let (Expr::Instant(selection), false) = (node.expr, node.is_parenthesised) else {
+                let (Expr::Instant(mut selection), false) = (node.expr, node.is_parenthesised)
+                else {
                     return Err(self.error(&Violation::RangeOperand));
                 };
                 if node.has_offset || selection.timing.at.is_some() {
                     let modifier = if node.has_offset { "offset" } else { "@" };
                     return Err(self.error(&Violation::ModifierBeforeRange(modifier)));
                 }
-                self.node(Expr::Range(selection, range), 0)
+                selection.formulas.range = range.formula;
+                self.node(Expr::Range(selection, range.value), 0)
             }
             Suffix::Subquery { range, step } => {
                 let found = node.expr.value_type();
@@ -206,14 +209,20 @@ impl<'a> Parser<'a> {
                 }
                 let subquery = Subquery {
                     expr: node.expr,
-                    range,
-                    step,
+                    range: range.value,
+                    step: step.value,
                     timing: Timing::default(),
+                    formulas: Formulas {
+                        range: range.formula,
+                        step: step.formula,
+                        offset: None,
+                    },
                 };
                 self.node(Expr::Subquery(Box::new(subquery)), node.height)
             }
             Suffix::At(at) => {
-                if self.timing(&mut node, "@")?.at.replace(at).is_some() {
+                let (timing, _) = self.modifiers(&mut node, "@")?;
+                if timing.at.replace(at).is_some() {
                     return Err(self.error(&Violation::RepeatedModifier("@ <timestamp>")));
                 }
                 Ok(node)
@@ -222,21 +231,34 @@ impl<'a> Parser<'a> {
                 if node.has_offset {
                     return Err(self.error(&Violation::RepeatedModifier("offset")));
                 }
-                self.timing(&mut node, "offset")?.offset = offset;
+                let (timing, formulas) = self.modifiers(&mut node, "offset")?;
+                timing.offset = offset.value;
+                formulas.offset = offset.formula;
                 node.has_offset = true;
+                Ok(node)
+            }
+            Suffix::Edges(edges) => {
+                let (Expr::Instant(selection) | Expr::Range(selection, _), false) =
+                    (&mut node.expr, node.is_parenthesised)
+                else {
+                    return Err(self.error(&Violation::EdgesOperand(edges.keyword())));
+                };
+                if *selection.timing.edges.get_or_insert(edges) != edges {
+                    return Err(self.error(&Violation::BothEdges));
+                }
                 Ok(node)
             }
         }
     }
 
-    /// Returns the timing that `modifier` changes when it follows `node`.
-    fn timing<'n>(
+    /// Returns what `modifier` changes when it follows `node`.
+    fn modifiers<'n>(
         &self,
         node: &'n mut Node,
         modifier: &'static str,
-    ) -> Result<&'n mut Timing, Error> {
-        match node.expr.timing_mut() {
-            Some(timing) if !node.is_parenthesised => Ok(timing),
+    ) -> Result<(&'n mut Timing, &'n mut Formulas), Error> {
+        match node.expr.modifiers_mut() {
+            Some(modifiers) if !node.is_parenthesised => Ok(modifiers),
             _ => Err(self.error(&Violation::ModifierOperand(modifier))),
         }
     }
@@ -276,6 +298,10 @@ impl<'a> Parser<'a> {
         };
         match (violation, &group.kind) {
             (Violation::Label(_), _) => syntax(self.text, 0..self.text.len(), message),
+            (
+                Violation::EdgesOperand(_) | Violation::BothEdges | Violation::EdgesFunction(_),
+                _,
+            ) => syntax(self.text, group.span.clone(), message),
             (_, Kind::Function(function)) if matches!(function.body, Body::Window(_)) => {
                 let name = function.name;
                 let hint = format!("{name} needs a window in brackets, as in requests_total[5m]");

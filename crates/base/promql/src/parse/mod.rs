@@ -13,12 +13,13 @@ mod tests;
 
 use crate::Error;
 use crate::ast::{Expr, Selection, Timing};
+use crate::formula::Formulas;
 use peermon_model::Selector;
 use scan::Syntax;
 use std::ops::Range;
 
-/// Enough for a selector that lists 2,000 long host names.
-const TEXT_BYTES_MAX: usize = 128 << 10;
+/// Enough for eight selectors that each list 2,000 full host names.
+const TEXT_BYTES_MAX: usize = 512 << 10;
 
 pub(crate) fn parse(text: &str) -> Result<Expr, Error> {
     if text.len() > TEXT_BYTES_MAX {
@@ -40,6 +41,7 @@ pub(crate) fn whole_selector(text: &str, selector: Selector) -> Expr {
         span: 0..text.len(),
         selector,
         timing: Timing::default(),
+        formulas: Formulas::default(),
     })
 }
 

@@ -8,22 +8,24 @@ use super::duration::DurationReader;
 use super::literal::{self, QUOTES, is_word_char, prefix_length, skip_space};
 use super::{syntax, syntax_with_hint};
 use crate::ast::{
-    AGGREGATORS, Aggregator, At, Expr, Grouping, OPERATORS, Operator, Selection, Side, Timing,
+    AGGREGATORS, Aggregator, At, Edges, Expr, Grouping, OPERATORS, Operator, Selection, Side,
+    Timing,
 };
+use crate::formula::{DURATION_MAX, Formula, Formulas, millis_from};
 use crate::functions::{self, EXPERIMENTAL, Function, NATIVE_HISTOGRAM};
 use crate::{Error, Millis};
 use peermon_model::names::Quoted;
-use peermon_model::{Selector, units};
+use peermon_model::{Pattern, Selector, units};
 use std::ops::Range;
 
 /// Each selector, word, number and symbol counts, also within a modifier. The longest of the common
 /// rules and dashboards have about 100.
 const TOKENS_MAX: usize = 600;
 const SELECTORS_MAX: usize = 64;
-/// Their memory, which allows a short pattern in each.
+/// Their memory, which allows a short pattern in each, besides the [allowance](Pattern::allowance) for lists.
 const SELECTOR_BYTES_MAX: usize = 2 << 20;
-/// A century.
-const DURATION_SECONDS_MAX: f64 = 100.0 * 365.0 * 86_400.0;
+/// Stands for a duration that depends on the steps of the query, until those are known.
+const PLACEHOLDER: Millis = 60_000;
 /// The step of a subquery that gives none. It is Prometheus's default evaluation interval.
 const SUBQUERY_STEP: Millis = 60_000;
 const EXPECTED_DURATION: &str = "expected a duration, such as 5m";
@@ -69,12 +71,31 @@ pub(super) struct Infix {
 }
 
 /// A window or a modifier that follows a value.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) enum Suffix {
-    Range(Millis),
-    Subquery { range: Millis, step: Millis },
+    Range(Length),
+    Subquery { range: Length, step: Length },
     At(At),
-    Offset(Millis),
+    Offset(Length),
+    Edges(Edges),
+}
+
+/// A duration. If it has a formula, its value is only a placeholder.
+#[derive(Clone)]
+pub(super) struct Length {
+    pub(super) value: Millis,
+    pub(super) formula: Option<Box<Formula>>,
+}
+
+impl Length {
+    /// Returns `None` if it is a constant below `min` or above a century.
+    fn new(formula: Formula, min: Millis) -> Option<Length> {
+        let (value, formula) = match formula {
+            Formula::Seconds(seconds) => (millis_from(seconds, min)?, None),
+            formula => (PLACEHOLDER, Some(Box::new(formula))),
+        };
+        Some(Length { value, formula })
+    }
 }
 
 pub(super) fn scan(text: &str, syntax: Syntax) -> Result<Vec<Token>, Error> {
@@ -239,8 +260,10 @@ impl<'a> Scanner<'a> {
             Kind::Suffix(Suffix::At(self.time()?))
         } else if self.keyword("offset")? {
             Kind::Suffix(Suffix::Offset(self.offset()?))
-        } else if starts_with_keyword(rest, &["anchored", "smoothed"]) {
-            return Err(self.experimental(self.word()));
+        } else if self.keyword(Edges::Anchored.keyword())? {
+            Kind::Suffix(Suffix::Edges(Edges::Anchored))
+        } else if self.keyword(Edges::Smoothed.keyword())? {
+            Kind::Suffix(Suffix::Edges(Edges::Smoothed))
         } else if let Some(grouping) = self.grouping("by", "without")? {
             Kind::Grouping(grouping)
         } else {
@@ -253,13 +276,16 @@ impl<'a> Scanner<'a> {
     /// Consumes what follows `[`.
     fn window(&mut self) -> Result<Suffix, Error> {
         let range = self.length()?;
-        let mut window = Suffix::Range(range);
+        let mut window = Suffix::Range(range.clone());
         if self.symbol(':')? {
             let has_step = !self.rest().starts_with(']');
             let step = if has_step {
                 self.length()?
             } else {
-                SUBQUERY_STEP
+                Length {
+                    value: SUBQUERY_STEP,
+                    formula: None,
+                }
             };
             window = Suffix::Subquery { range, step };
         }
@@ -287,25 +313,23 @@ impl<'a> Scanner<'a> {
     }
 
     /// Consumes the length of a window or of a subquery's step.
-    fn length(&mut self) -> Result<Millis, Error> {
+    fn length(&mut self) -> Result<Length, Error> {
         let number = |at| self.number_at(at, EXPECTED_DURATION);
-        let (seconds, length) = DurationReader::new(self.text, self.at, &number).expression()?;
-        if !(0.001..=DURATION_SECONDS_MAX).contains(&seconds) {
-            return Err(self.error(length, "a duration must be between 1ms and 100y"));
-        }
-        self.consume(length)?;
-        Ok(millis(seconds))
+        let (formula, bytes) = DurationReader::new(self.text, self.at, &number).expression()?;
+        let length = Length::new(formula, 1)
+            .ok_or_else(|| self.error(bytes, "a duration must be between 1ms and 100y"))?;
+        self.consume(bytes)?;
+        Ok(length)
     }
 
     /// Consumes the duration of an offset. An operator after it belongs to the query.
-    fn offset(&mut self) -> Result<Millis, Error> {
+    fn offset(&mut self) -> Result<Length, Error> {
         let number = |at| self.number_at(at, EXPECTED_DURATION);
-        let (seconds, length) = DurationReader::new(self.text, self.at, &number).operand()?;
-        if !(0.0..=DURATION_SECONDS_MAX).contains(&seconds.abs()) {
-            return Err(self.error(length, "an offset must be between -100y and 100y"));
-        }
-        self.consume(length)?;
-        Ok(millis(seconds))
+        let (formula, bytes) = DurationReader::new(self.text, self.at, &number).operand()?;
+        let length = Length::new(formula, -DURATION_MAX)
+            .ok_or_else(|| self.error(bytes, "an offset must be between -100y and 100y"))?;
+        self.consume(bytes)?;
+        Ok(length)
     }
 
     /// Consumes one of the two keywords and its labels, if one follows.
@@ -417,7 +441,8 @@ impl<'a> Scanner<'a> {
         let index = self.selectors;
         self.selectors += 1;
         self.selector_bytes += selector.memory_bytes();
-        if self.selectors > SELECTORS_MAX || self.selector_bytes > SELECTOR_BYTES_MAX {
+        let bytes_max = SELECTOR_BYTES_MAX + Pattern::allowance(self.text.len());
+        if self.selectors > SELECTORS_MAX || self.selector_bytes > bytes_max {
             let message = "the query has too many selectors or patterns; split it";
             return Err(self.error(length, message));
         }
@@ -426,6 +451,7 @@ impl<'a> Scanner<'a> {
             span: self.at..self.at + length,
             selector,
             timing: Timing::default(),
+            formulas: Formulas::default(),
         };
         Ok((Expr::Instant(selection), length))
     }
@@ -482,7 +508,7 @@ impl<'a> Scanner<'a> {
         if rest.starts_with(|c: char| c.is_ascii_digit()) {
             return "";
         }
-        let part = |text: &str| prefix_length(text, |c| is_word_char(c) || c == ':');
+        let part = |text: &str| prefix_length(text, is_name_char);
         let mut length = part(rest);
         while self.syntax == Syntax::Extended
             && length > 0
@@ -557,8 +583,12 @@ impl<'a> Scanner<'a> {
     }
 }
 
+fn is_name_char(c: char) -> bool {
+    is_word_char(c) || c == ':' || c.is_alphabetic()
+}
+
 fn starts_with_keyword(text: &str, keywords: &[&str]) -> bool {
-    let (word, rest) = text.split_at(prefix_length(text, |c| is_word_char(c) || c == ':'));
+    let (word, rest) = text.split_at(prefix_length(text, is_name_char));
     let is_dotted_name = rest
         .strip_prefix('.')
         .is_some_and(|rest| rest.starts_with(char::is_alphabetic));
@@ -568,8 +598,11 @@ fn starts_with_keyword(text: &str, keywords: &[&str]) -> bool {
 /// Returns whether `text` starts with a value without a sign, so that a `%` before it is modulo.
 fn starts_value(text: &str) -> bool {
     let text = skip_space(text);
-    text.starts_with(|c| is_word_char(c) || "({.".contains(c))
-        && !starts_with_keyword(text, &["and", "or", "unless", "atan2"])
+    text.starts_with(|c| is_name_char(c) && c != ':' || "({.".contains(c))
+        && !starts_with_keyword(
+            text,
+            &["and", "or", "unless", "atan2", "bitand", "bitor", "bitxor"],
+        )
 }
 
 /// Appends the braces at the start of `text` to `output`, without comments and with only the

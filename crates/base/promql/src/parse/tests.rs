@@ -52,6 +52,13 @@ fn valid_promql_keeps_its_meaning() {
     check_expansion("a * on() group_left b", "a * on () group_left () b");
     check_expansion("a[5m:] @ 3 offset -1h", "a[5m:1m] @ 3 offset -1h");
     check_expansion("a offset 0s", "a");
+    check_expansion("a[5m] offset 1m anchored", "a[5m] anchored offset 1m");
+    check_expansion("(a smoothed)[5m:]", "(a smoothed)[5m:1m]");
+    check_expansion("(a + 1) BITAND 4 bitor 1", "(a + 1) bitand 4 bitor 1");
+    check_expansion(
+        "sum by (région) (温度{é='1'})",
+        r#"sum by ("région") ({"温度","é"="1"})"#,
+    );
 }
 
 #[test]
@@ -61,7 +68,7 @@ fn duration_expressions_are_computed() {
     check_expansion("a[(5 + 2) * 1m : 1h / 2]", "a[7m:30m]");
     check_expansion("a[2^3^2 % 500]", "a[12s]");
     check_expansion("a[-2^2 + 10 * -(-1)]", "a[6s]");
-    check_expansion("a[20s / 3]", "a[6s666ms]");
+    check_expansion("a[20s / 3]", "a[6s667ms]");
     check_expansion("a[max(1m, min_of(1h, 5m)) + 1.5h]", "a[1h35m]");
     check_expansion("a offset (2s + 2s)", "a offset 4s");
     check_expansion("a offset (1m - 3m)", "a offset -2m");
@@ -74,7 +81,16 @@ fn duration_expressions_are_computed() {
     check_error("a[1m % 0]", 3, "divides by zero");
     check_error("a[1m * b]", 8, "expected a duration");
     check_error("a[(1m]", 6, "expected `)`");
-    check_error("a[2 * step()]", 7, "does not have step()");
+    check_expansion("a[2 * 2m + step()]", "a[(240 + step())]");
+    check_expansion(
+        "a[range():max(step(), 1m)] offset -step()",
+        "a[range():max_of(step(), 60)] offset ((-1) * step())",
+    );
+    check_error(
+        &format!("a[step(){}]", "+1".repeat(99)),
+        3,
+        "too many operations",
+    );
     check_error(&format!("a[{}1]", "-".repeat(9_999)), 36, "too deeply");
 }
 
@@ -91,7 +107,9 @@ fn mistakes_have_a_position_and_a_hint() {
     check_error("a +", 4, "expected a metric");
     check_error("{a=~'.*'}", 1, "needs a metric name");
     check_error("limitk(1, a)", 1, "experimental");
-    check_error("a[5m] anchored", 7, "experimental");
+    check_error("irate(a[5m] anchored)", 1, "can only be used with changes,");
+    check_error("a[5m] anchored smoothed", 1, "cannot be used together");
+    check_error("a[5m:] smoothed", 1, "must be preceded by a selector");
     check_error("histogram_sum(a)", 1, "native histograms");
     check_error("ln(0)", 1, "needs a vector");
 }
@@ -191,5 +209,5 @@ proptest! {
 const WORDS: &[&str] = &[
     "a", "a.b", " ", "(", ")", "{", "}", "[", "]", "5m", "1", ".", "%", "-", "^", "*", ",", ":", "é",
     "\"", "\\", "=", ">", "#", "@", " or ", "sum", "rate(", " by ", " on ", " bool ", " offset ",
-    "GiB", "inf", "start()", "limitk", "{a='b'}", "[1m:]", "e",
+    "GiB", "inf", "start()", "limitk", "{a='b'}", "[1m:]", "e", "step()", " smoothed ", " bitor ",
 ];

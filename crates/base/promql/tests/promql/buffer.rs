@@ -73,12 +73,16 @@ fn evaluate_steps(data: &MemoryStorage, query: &Query, grid: Grid) -> Result<Ans
 
 #[test]
 fn cases_pass() {
-    // A rule has no range whose end it could read.
+    // A rule has no steps or range, and no samples after its time.
     let skipped = check_cases(&|data, query, grid| {
-        let is_live = !query.to_string().contains("@ end()");
+        let text = query.to_string();
+        let needs_range = ["@ end()", "step()", "range()"]
+            .iter()
+            .any(|word| text.contains(word));
+        let is_live = !(text.contains("smoothed") || (needs_range && grid.step().is_some()));
         is_live.then(|| evaluate_steps(data, query, grid))
     });
-    assert_eq!(skipped, 1);
+    assert_eq!(skipped, 11);
 }
 
 #[test]

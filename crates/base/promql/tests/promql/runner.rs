@@ -122,7 +122,7 @@ impl Data {
         let (grid, text) = parse_grid(header)?;
         let query = match Query::parse(text) {
             Err(Error::Unsupported(_)) => return Ok(false),
-            Ok(query) if self.reads_histograms(&query, grid)? => return Ok(false),
+            Ok(query) if self.reads_histograms(&query, grid) => return Ok(false),
             other => other,
         };
         let answer = match query {
@@ -175,13 +175,13 @@ impl Data {
         Ok(true)
     }
 
-    fn reads_histograms(&self, query: &Query, grid: Grid) -> Outcome<bool> {
-        Ok(query.reads(grid)?.iter().any(|read| {
+    fn reads_histograms(&self, query: &Query, grid: Grid) -> bool {
+        query.reads(grid).unwrap_or_default().iter().any(|read| {
             let is_read = |sample: &Sample| (read.start..=read.end).contains(&sample.time);
             self.histograms.iter().any(|(labels, samples)| {
                 read.selector.matches_labels(labels) && samples.iter().any(is_read)
             })
-        }))
+        })
     }
 }
 

@@ -429,7 +429,7 @@ impl CompiledRule {
 /// by users and, if `ignores_daemons` is set, one that excludes the daemons' own series. A matcher is not added if the
 /// selector already mentions the matcher's label.
 pub(crate) fn parse(text: &str, ignores_daemons: bool) -> Result<Query, RuleMistake> {
-    let written = Query::parse(text)?;
+    let written = Query::parse(text)?.for_instants()?;
     if !matches!(written.value_type(), ValueType::Vector | ValueType::Scalar) {
         return Err(RuleMistake::Invalid(
             "expected an instant vector, such as `rate(errors[5m]) > 0`",
