@@ -38,8 +38,9 @@ impl Challenges {
             ));
         }
 
-        let target = request.uri.path_and_query().map_or("", |p| p.as_str());
-        let message = proof.message(request.method.as_str(), target);
+        let query = crate::long_query::query_of(request).map(|query| format!("?{query}"));
+        let target = format!("{}{}", request.uri.path(), query.unwrap_or_default());
+        let message = proof.message(request.method.as_str(), &target);
         let signature = HEXLOWER.decode(proof.signature.as_bytes());
         if !signature.is_ok_and(|signature| peermon_trust::verify(&proof.key, &message, &signature))
         {

@@ -5,12 +5,13 @@ use crate::app::{App, Scope};
 use crate::clients::{Connections, Slot};
 use crate::endpoints::{ALERTMANAGER_PREFIXES, convert_for_alertmanager};
 use crate::error::{ApiError, ErrorCode};
+use crate::long_query::{self, LongQuery};
 use crate::origin::LOGIN_PATH;
 use crate::stream::GuardedStream;
 use crate::unread::Unread;
 use crate::{assets, limits, login, prometheus};
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use flate2::{Compression, write::GzEncoder};
@@ -194,10 +195,61 @@ async fn serve(
     slot: &Arc<Slot>,
 ) {
     let app = &acceptor.app;
-    let counters = app.counters.clone();
+    let mut stream = GuardedStream::new(stream, app.timeouts.write, app.counters.clone());
+    let mut query = None;
+    let error = loop {
+        let end = run_hyper(&mut stream, query.take(), transport, acceptor, slot).await;
+        match stream.head_too_large.take() {
+            Some(_) if long_query::starts(&end.unparsed) => {}
+            error if end.is_stopping => {
+                return send_error(&mut stream, error.or(end.error), app).await;
+            }
+            error => break error.or(end.error),
+        }
+
+        match timeout(
+            app.timeouts.header,
+            long_query::read(&end.unparsed, &mut stream),
+        )
+        .await
+        {
+            Ok(Ok((long, rest))) => {
+                query = Some(long);
+                stream.unread = [&rest[..], &stream.unread[..]].concat().into();
+            }
+            Ok(Err(error)) => break Some(error),
+            Err(_) => break Some(late_headers(app.timeouts.header)),
+        }
+    };
+    send_error(&mut stream, error, app).await;
+    linger(stream).await;
+}
+
+/// How hyper has left a connection.
+struct End {
+    /// The response that is still to be sent.
+    error: Option<ApiError>,
+    unparsed: Bytes,
+    /// Whether the server is shutting down, which lingering would delay.
+    is_stopping: bool,
+}
+
+/// Serves requests until hyper ends. `query` belongs to the first one.
+async fn run_hyper(
+    stream: &mut GuardedStream<Box<dyn Stream + '_>>,
+    query: Option<LongQuery>,
+    transport: Transport,
+    acceptor: &Arc<Acceptor>,
+    slot: &Arc<Slot>,
+) -> End {
+    let app = &acceptor.app;
     let state = (acceptor.clone(), slot.clone());
-    let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
+    let query = std::cell::Cell::new(query);
+    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         let (acceptor, slot) = state.clone();
+        if let Some(query) = query.take() {
+            request.extensions_mut().insert(query);
+        }
         // `poll_without_shutdown` requires an `Unpin` future.
         Box::pin(async move {
             let response = handle_request(request.map(Body::new), transport, &acceptor, &slot);
@@ -210,44 +262,34 @@ async fn serve(
     http.timer(TokioTimer::new())
         .header_read_timeout(app.timeouts.header)
         .max_buf_size(limits::HEADER_BYTES_MAX);
-    let mut connection = http.serve_connection(
-        TokioIo::new(GuardedStream::new(
-            stream,
-            app.timeouts.write,
-            counters.clone(),
-        )),
-        service,
-    );
+    let mut connection = http.serve_connection(TokioIo::new(stream), service);
 
-    let mut stopping = false;
+    let mut is_stopping = false;
     let result = loop {
         tokio::select! {
             result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => break result,
-            () = app.stopped(), if !stopping => {
-                stopping = true;
+            () = app.stopped(), if !is_stopping => {
+                is_stopping = true;
                 std::pin::Pin::new(&mut connection).graceful_shutdown();
             }
         }
     };
 
-    let parts = connection.into_parts();
-    let mut stream = parts.io.into_inner();
-    if let Err(e) = result
-        && let Some(error) = protocol_error(&e, !parts.read_buf.is_empty(), app.timeouts.header)
-    {
-        counters.increment(error.code);
-        drop(
-            timeout(
-                limits::LINGER_TIMEOUT,
-                stream.write_all(&error.to_raw_response()),
-            )
-            .await,
-        );
+    let unparsed = connection.into_parts().read_buf;
+    End {
+        error: result
+            .err()
+            .and_then(|e| protocol_error(&e, !unparsed.is_empty(), app.timeouts.header)),
+        unparsed,
+        is_stopping,
     }
+}
 
-    // Lingering would delay shutdown.
-    if !stopping {
-        linger(stream).await;
+async fn send_error(stream: &mut (impl AsyncWrite + Unpin), error: Option<ApiError>, app: &App) {
+    if let Some(error) = error {
+        app.counters.increment(error.code);
+        let response = error.to_raw_response();
+        drop(timeout(limits::LINGER_TIMEOUT, stream.write_all(&response)).await);
     }
 }
 
@@ -258,15 +300,7 @@ fn protocol_error(
     header_timeout: Duration,
 ) -> Option<ApiError> {
     if e.is_timeout() && request_started {
-        let message = format!(
-            "request headers were not received within {} s",
-            header_timeout.as_secs_f64()
-        );
-        Some(ApiError::new(
-            StatusCode::REQUEST_TIMEOUT,
-            "timeout",
-            message,
-        ))
+        Some(late_headers(header_timeout))
     } else if e.is_parse_version_h2() {
         let message = "HTTP/2 is not supported; use HTTP/1.1";
         Some(ApiError::new(
@@ -277,6 +311,14 @@ fn protocol_error(
     } else {
         None
     }
+}
+
+fn late_headers(header_timeout: Duration) -> ApiError {
+    let message = format!(
+        "request headers were not received within {} s",
+        header_timeout.as_secs_f64()
+    );
+    ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", message)
 }
 
 /// Shuts down the write half and drains remaining input.
@@ -308,7 +350,7 @@ async fn route(
 ) -> Result<Response, ApiError> {
     let (mut parts, body) = request.into_parts();
     let length = parts.uri.path_and_query().map_or(0, |p| p.as_str().len());
-    if length > limits::URL_BYTES_MAX {
+    if length > limits::URL_BYTES_MAX && !long_query::is_allowed(parts.uri.path().as_bytes()) {
         let limit = limits::URL_BYTES_MAX;
         let message = format!("the URL is {length} bytes long; the limit is {limit}");
         return Err(ApiError::new(

@@ -30,6 +30,7 @@ mod error;
 pub mod limits;
 mod listen;
 mod login;
+mod long_query;
 pub mod metrics;
 mod openapi;
 mod origin;

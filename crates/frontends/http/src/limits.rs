@@ -16,6 +16,11 @@ pub const TCP_STREAMS_MAX: usize = 100;
 
 /// Maximum length of a path and query. Fits a fully percent-encoded 4,096-byte expression.
 pub const URL_BYTES_MAX: usize = 14 * 1024;
+/// Maximum length of a URL that has PromQL or SQL. Grafana asks for label values only with GET, and a list of 2,000
+/// full host names takes about 100 KiB.
+pub const LONG_URL_BYTES_MAX: usize = 256 * 1024;
+/// Requests with such a URL that are in memory at once. Further ones wait.
+pub const LONG_URLS_MAX: usize = 32;
 /// Maximum size of the request line and headers. Allows for cookies set by other services on
 /// localhost.
 pub const HEADER_BYTES_MAX: usize = 16 * 1024;

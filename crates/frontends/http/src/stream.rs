@@ -3,6 +3,7 @@
 
 use crate::error::{ApiError, Counters};
 use crate::limits;
+use axum::body::Bytes;
 use axum::http::StatusCode;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -22,6 +23,10 @@ pub(crate) struct GuardedStream<S> {
     stalled: Option<Pin<Box<Sleep>>>,
     /// The response being sent instead of hyper's, and the number of bytes written so far.
     replacement: Option<(Vec<u8>, usize)>,
+    /// The response to a head that has filled hyper's buffer. It is not sent, because the request may still be valid.
+    pub(crate) head_too_large: Option<ApiError>,
+    /// What to read before the socket.
+    pub(crate) unread: Bytes,
 }
 
 impl<S> GuardedStream<S> {
@@ -32,6 +37,8 @@ impl<S> GuardedStream<S> {
             write_timeout,
             stalled: None,
             replacement: None,
+            head_too_large: None,
+            unread: Bytes::new(),
         }
     }
 }
@@ -89,6 +96,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GuardedStream<S> {
                 let result = Pin::new(&mut this.stream).poll_write(cx, buf);
                 return this.apply_timeout(cx, result);
             };
+            if error.status == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
+                this.head_too_large = Some(error);
+                return Poll::Ready(Ok(buf.len()));
+            }
             this.counters.increment(error.code);
             this.replacement = Some((error.to_raw_response(), 0));
         }
@@ -132,7 +143,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for GuardedStream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        if self.unread.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(cx, buf);
+        }
+        let length = self.unread.len().min(buf.remaining());
+        buf.put_slice(&self.unread.split_to(length));
+        Poll::Ready(Ok(()))
     }
 }
 

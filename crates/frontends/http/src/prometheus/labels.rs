@@ -2,12 +2,9 @@
 
 use super::parameters::{Parameters, missing};
 use super::request::Request;
-use super::{Answer, success};
+use super::{Answer, families, success};
 use peermon_api::Error;
-use peermon_api::query::{LabelList, LabelListing, ListLabels, MetricMetadata};
-use peermon_model::names::{NAME_LABEL, Quoted};
-use peermon_model::{Kind, Unit};
-use serde::Serialize;
+use peermon_api::query::{LabelList, LabelListing, ListLabels};
 use std::collections::BTreeMap;
 
 pub(super) async fn series(request: Request) -> Answer {
@@ -37,18 +34,28 @@ pub(super) async fn values(request: Request) -> Answer {
 
 pub(super) async fn metadata(request: Request) -> Answer {
     let parameters = &request.parameters;
-    let selector = |metric| format!("{{{NAME_LABEL}={}}}", Quoted(metric));
+    let wanted = parameters.text("metric").map(String::from);
+    // Only here does a negative limit mean none.
+    let limit = match parameters.text("limit") {
+        Some(limit) if limit.starts_with('-') => None,
+        _ => parameters.limit()?,
+    };
     let call = ListLabels {
         list: LabelListing::Metadata,
-        selector: Vec::from_iter(parameters.text("metric").map(selector)),
-        // Only here does a negative limit mean none.
-        limit: match parameters.text("limit") {
-            Some(limit) if limit.starts_with('-') => None,
-            _ => parameters.limit()?,
-        },
+        selector: Vec::from_iter(
+            wanted
+                .as_deref()
+                .map(|name| families::selector(Some(name)).to_promql()),
+        ),
         ..ListLabels::default()
     };
-    request.translate(&call, describe_metrics).await
+    let convert = move |list: LabelList| {
+        let described = families::describe(list.metadata, wanted.as_deref()).into_iter();
+        let described = described.take(limit.map_or(usize::MAX, |limit| limit as usize));
+        let metrics = BTreeMap::from_iter(described.map(|(name, one)| (name, [one])));
+        success(metrics, &list.warnings)
+    };
+    request.translate(&call, convert).await
 }
 
 fn listing(parameters: &Parameters, list: LabelListing) -> Result<ListLabels, Error> {
@@ -60,38 +67,6 @@ fn listing(parameters: &Parameters, list: LabelListing) -> Result<ListLabels, Er
         to: parameters.time("end")?,
         limit: parameters.limit()?,
     })
-}
-
-#[derive(Serialize)]
-pub(super) struct Description {
-    #[serde(rename = "type")]
-    kind: Kind,
-    help: String,
-    unit: &'static str,
-}
-
-impl From<MetricMetadata> for Description {
-    fn from(metric: MetricMetadata) -> Description {
-        Description {
-            kind: metric.kind,
-            help: metric.help,
-            unit: match metric.unit {
-                Unit::None | Unit::Count => "",
-                unit => unit.name(),
-            },
-        }
-    }
-}
-
-fn describe_metrics(list: LabelList) -> Vec<u8> {
-    let mut metrics = BTreeMap::<String, Vec<Description>>::new();
-    for metric in list.metadata {
-        metrics
-            .entry(metric.metric.clone())
-            .or_default()
-            .push(metric.into());
-    }
-    success(metrics, &list.warnings)
 }
 
 /// Decodes `U__a_2e_b` to `a.b`. Grafana writes unusual label names in paths like that.

@@ -1,6 +1,7 @@
 //! The Prometheus HTTP API below `/prometheus`, as a translation to the daemon's own endpoints.
 
 mod error;
+mod families;
 mod labels;
 mod parameters;
 mod query;

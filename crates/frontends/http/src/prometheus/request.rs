@@ -4,7 +4,7 @@ use super::Answer;
 use super::parameters::Parameters;
 use crate::app::Scope;
 use crate::error::ApiError;
-use crate::limits;
+use crate::{limits, long_query};
 use axum::body::Body;
 use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::request::Parts;
@@ -122,7 +122,7 @@ async fn read_parameters(
         parameters.add_encoded(&form)?;
     }
 
-    parameters.add_encoded(head.uri.query().unwrap_or_default().as_bytes())?;
+    parameters.add_encoded(long_query::query_of(head).unwrap_or_default().as_bytes())?;
     Ok(parameters)
 }
 

@@ -1,6 +1,6 @@
 //! The lists of jobs and targets.
 
-use super::labels::Description;
+use super::families::{self, Description};
 use super::request::{Request, decode};
 use super::rules::timestamp;
 use super::{Answer, success};
@@ -109,7 +109,7 @@ pub(super) async fn metadata(request: Request) -> Answer {
     let mut warnings = warnings(&list);
     let mut entries = Vec::new();
     for view in &list.targets {
-        let mut selector = metric.map_or_else(Selector::all, Selector::named);
+        let mut selector = families::selector(metric);
         for name in [JOB, INSTANCE] {
             selector =
                 selector.with_one_of(name, once(view.labels.get(name).map_or("", String::as_str)));
@@ -126,10 +126,11 @@ pub(super) async fn metadata(request: Request) -> Answer {
         found.metadata.retain(|one| {
             ![UP, SOURCE_UP].contains(&&*one.metric) && !one.metric.starts_with("scrape_")
         });
-        entries.extend(found.metadata.into_iter().map(|one| TargetMetric {
+        let described = families::describe(found.metadata, metric).into_iter();
+        entries.extend(described.map(|(name, description)| TargetMetric {
             target: &view.labels,
-            metric: metric.is_none().then(|| one.metric.clone()),
-            description: one.into(),
+            metric: metric.is_none().then_some(name),
+            description,
         }));
         if entries.len() > limit {
             entries.truncate(limit);

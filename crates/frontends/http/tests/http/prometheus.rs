@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use peermon_api::prometheus::{self, EvaluateAsPrometheus, PrometheusResult};
 use peermon_api::query::*;
 use peermon_api::{Alert, AlertList, AlertState, Call, Caller, Error, ListAlerts, Route};
-use peermon_http::limits::QUERIES_MAX;
+use peermon_http::limits::{LONG_URL_BYTES_MAX, QUERIES_MAX};
 use peermon_http::{Backend, Config, Server};
 use peermon_model::{Kind, Labels, Timestamp, Unit};
 use peermon_runtime::Router;
@@ -326,7 +326,43 @@ fn lists_pass_on_their_filters_and_warnings() {
         api.data("metadata?metric=sent"),
         json!({"sent": [{"type": "counter", "help": "Sent.", "unit": "bytes"}]})
     );
-    assert_eq!(last_call().selector, [r#"{__name__="sent"}"#]);
+    let selector = last_call().selector.concat();
+    assert!(
+        selector.contains("sent_bucket|sent_sum|sent_count|sent"),
+        "{selector}"
+    );
+}
+
+#[test]
+fn selector_in_a_url_can_list_thousands_of_hosts() {
+    let api = Api::start(None);
+    let path = |length| format!("/prometheus/api/v1/labels?match[]={}", "x".repeat(length));
+    let request = |length, connection| {
+        format!(
+            "GET {} HTTP/1.1\r\nHost: localhost\r\nConnection: {connection}\r\n\r\n",
+            path(length)
+        )
+    };
+
+    // They share a connection, and some have their headers at the end of hyper's buffer.
+    let lengths = [1, 15_000, 16_300, 16_330, 200_000, 2, 70_000, 17_000, 3];
+    let requests =
+        lengths.map(|length| request(length, if length == 3 { "close" } else { "keep-alive" }));
+    let responses = String::from_utf8(api.tcp.send_raw(requests.concat().as_bytes())).unwrap();
+    assert_eq!(
+        responses.matches("HTTP/1.1 200").count(),
+        lengths.len(),
+        "{responses}"
+    );
+    let listings = api.calls.listings.lock().clone();
+    assert_eq!(
+        Vec::from_iter(listings.iter().map(|call| call.selector[0].len())),
+        lengths
+    );
+
+    api.tcp
+        .get(&path(LONG_URL_BYTES_MAX))
+        .expect_error(414, "uri_too_long");
 }
 
 #[test]
