@@ -57,6 +57,10 @@ pub(crate) enum TargetRefusal {
     UnlistedHost(Box<str>),
     #[error("its address is local to {0}, which is down or may not poll this scrape job")]
     LocalTo(Box<str>),
+    #[error(
+        "it has a __unix_socket__, which peermon cannot scrape; let the exporter listen on a port"
+    )]
+    UnixSocket,
 }
 
 /// Why a poll, a listener or a discovery failed.
@@ -135,6 +139,16 @@ impl RunError {
         }
     }
 
+    /// Returns whether a limit has cut the input short.
+    pub(crate) fn is_limit(&self) -> bool {
+        match self {
+            Self::Limit(_) | Self::Command(command::Error::TooLarge) => true,
+            Self::Program(_, error) | Self::Hint(error, _) => error.is_limit(),
+            Self::Context(_, cause) => cause.downcast_ref().is_some_and(Self::is_limit),
+            _ => false,
+        }
+    }
+
     pub(crate) fn context(what: impl Into<String>, cause: impl Into<Cause>) -> Self {
         Self::Context(what.into(), cause.into())
     }
@@ -179,7 +193,7 @@ pub(crate) enum Refusal {
     /// The sample of this metric is at fault.
     #[error("skipped \"{0:.60}\": {1}")]
     Invalid(String, #[source] Cause),
-    /// The node has no memory for a new series. The known ones continue.
+    /// The node has no memory for a new series.
     #[error(transparent)]
     Memory(peermon_api::Error),
     /// It breaks a limit of the source or its job.

@@ -481,7 +481,7 @@ impl Runner {
         if self.is_off.load(Ordering::Relaxed) {
             buffer.report_off();
         }
-        buffer.publish(&self.cx.bus, error);
+        let error = buffer.publish(&self.cx.bus, error);
         let warnings = buffer.take_warnings();
         let mut targets = buffer.other_instances;
         let polled = buffer.targets.keys().filter(|name| **name != node);
@@ -497,7 +497,7 @@ impl Runner {
             && view.state == SourceState::Warning
             && status.warned.elapsed() < WARNING_RETENTION;
         let (state, message) = match error {
-            Some(error) => (SourceState::Failed, Some(error.into())),
+            Some(error) => (SourceState::Failed, Some(self.env.redact(&error))),
             None if !warnings.is_empty() => {
                 status.warned = Instant::now();
                 (SourceState::Warning, Some(warnings.join("; ")))

@@ -36,7 +36,7 @@ pub(crate) trait Source: Send {
     /// Polls once, or listens until the future is dropped. A poll is dropped at its timeout.
     ///
     /// An error marks the source as failed and delays the next run. Samples that were pushed
-    /// before it are still published.
+    /// before it are still published, unless the poll is a scrape or has exceeded a limit.
     async fn run(&mut self, env: &Env) -> Result<(), RunError>;
 }
 
@@ -72,9 +72,14 @@ pub(crate) async fn poll(source: &mut dyn Source, env: &Env) -> Result<(), RunEr
     // The margin lets a source report its own, more specific, timeout.
     let limit = timeout + Duration::from_millis(200);
     let result = tokio::time::timeout(limit, source.run(env)).await;
-    let result = result.map_err(|_| RunError::Timeout(timeout))?;
+    let result = result
+        .map_err(|_| RunError::Timeout(timeout))
+        .inspect_err(|error| env.buffer().exceed(error))?;
     result.map_err(|error| {
         let text = one_line(&env.redact(&error.to_string()));
+        if error.is_limit() {
+            env.buffer().exceed(&text);
+        }
         if error.may_be_no_answer() {
             RunError::NoAnswer(text)
         } else {

@@ -119,10 +119,7 @@ fn misbehaving_scripts_fail_alone_in_bounded_memory() -> Result<()> {
         let error = wait_for_source(&lab, 0, name, "failed")?["error"].to_string();
         ensure!(error.contains(expected), "{name}: {error}");
     }
-    assert_eq!(
-        wait_for_source(&lab, 0, "labels", "failed")?["series"],
-        10_000
-    );
+    assert_eq!(wait_for_source(&lab, 0, "labels", "failed")?["series"], 0);
     wait_for_exit(&hung)?;
     wait_for_exit(&forked)?;
     wait_for_source(&lab, 0, "good", "ok")?;

@@ -292,13 +292,41 @@ async fn large_labels_stop_at_the_memory_limit() {
     let text: String = (0..200)
         .map(|i| format!("a{i}{{b=\"{value}\"}} 1\n"))
         .collect();
-    // Such series are admitted slowly.
-    for second in [0, 600, 1200] {
-        rig.poll(second, &text, None).await;
-    }
+    rig.poll(0, &text, None).await;
 
-    assert!((70..90).contains(&rig.buffer.series.len()));
+    assert_eq!(rig.buffer.series.len(), 0);
     assert!(rig.warnings().contains("MiB of labels"));
+}
+
+fn numbered(numbers: std::ops::Range<u32>) -> String {
+    numbers.map(|n| format!("a{{n=\"{n}\"}} 1\n")).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn poll_with_too_many_series_records_none() {
+    for mut definition in [scrape(), json!({"kind": "textfile", "target": "/metrics"})] {
+        definition["series_max"] = 3.into();
+        let mut rig = Rig::new(definition);
+        for (second, count, expected) in [(0, 3, 3), (10, 4, 0), (20, 2, 2)] {
+            rig.poll(second, &numbered(0..count), None).await;
+            assert_eq!(rig.latest("a").len(), expected);
+            assert_eq!(rig.latest("up")[0].ends_with(" 1"), expected > 0);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn poll_whose_new_series_come_too_fast_records_none_until_all_are_admitted() {
+    let mut definition = scrape();
+    definition["series_max"] = 1_000.into();
+    let mut rig = Rig::new(definition);
+    // The burst is 2,000 new series.
+    for (second, first, expected) in [(0, 0, 900), (1, 900, 900), (2, 1_800, 0), (250, 1_800, 900)]
+    {
+        rig.poll(second, &numbered(first..first + 900), None).await;
+        assert_eq!(rig.latest("a").len(), expected, "{second}");
+        assert_eq!(rig.latest("up")[0].ends_with(" 1"), expected > 0);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -349,7 +377,7 @@ async fn scrape_keeps_all_samples_whose_times_rise() {
 
 #[tokio::test(start_paused = true)]
 async fn bounds_and_names_follow_the_version_of_prometheus() {
-    let text = "a{le=\"1\"} 1\n# TYPE b histogram\nb_bucket{le=\"1\"} 1\n# TYPE c summary\nc{quantile=\"1\"} 1\nd.e 1";
+    let text = "a{le=\"1\"} 1\n# TYPE b histogram\nb_bucket{le=\"1\"} 1\n# TYPE c summary\nc{quantile=\"1\"} 1";
     for (version, unchanged) in [(2, 3), (3, 1)] {
         let mut definition = scrape();
         definition["prometheus_version"] = version.into();
@@ -360,6 +388,7 @@ async fn bounds_and_names_follow_the_version_of_prometheus() {
             ["\"1\"", "\"1.0\""].map(|bound| all.matches(bound).count()),
             [unchanged, 3 - unchanged]
         );
+        rig.poll(10, "d.e 1", None).await;
         assert_eq!(rig.warnings().contains("legacy"), version == 2);
     }
 }
@@ -395,9 +424,10 @@ async fn flood_is_charged_as_it_arrives_and_leaves_room_for_its_job() {
     assert!(ledger.usage(Pool::Series).used > 2 << 20);
 
     honest.poll(0, "b 1", None).await;
-    hostile.poll(0, "c 1", None).await;
+    let error = hostile.buffer.publish(&bus, None).unwrap();
     assert_eq!(honest.warnings(), "");
-    assert!(hostile.warnings().contains("memory for series"));
+    assert!(error.contains("memory for series"), "{error}");
+    assert!(hostile.latest("a").is_empty());
     let up = honest.latest("up");
     assert!(
         matches!(&up[..], [a, b] if a.ends_with(" 0") && b.ends_with(" 1")),
