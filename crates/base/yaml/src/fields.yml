@@ -1,4 +1,4 @@
-# Every field in the configuration references of Prometheus 3.14 and Alertmanager 0.34, and those
+# Every field in the configuration references of Prometheus 3.17 and Alertmanager 0.35, and those
 # that Prometheus 2 also had. `make reference` turns this into docs/reference/fields.md.
 #
 # `at` lists the places of a section. Each other row has names and a reason; see fields.rs.
@@ -16,6 +16,7 @@
   kept: evaluation_interval external_labels
   without_effect:
     - [query_log_file, peermon does not log queries]
+    - [query_max_series query_max_samples_read query_max_duration, a query has peermon's own limits]
   refused:
     - [rule_query_offset, "use `offset` in the rules that read late samples, and remove it"]
 
@@ -89,6 +90,7 @@
     - [follow_redirects, a redirect is a failure]
   refused:
     - [protobuf_message=prometheus.WriteRequest, peermon sends version 1.0 of the protocol; remove it]
+    - [mode=none, it is for version 2.0 of the protocol; remove it]
     - [sigv4 azuread google_iam, peermon cannot log in to a cloud provider; send through a proxy that does]
 
 - at: [rules]
@@ -101,6 +103,8 @@
 
 - at: ["rules.groups[].rules[]"]
   kept: alert record expr for keep_firing_for labels annotations
+  without_effect:
+    - [metadata, Prometheus uses it only with an experimental feature]
 
 - at: [alertmanager]
   kept: global templates route receivers inhibit_rules time_intervals mute_time_intervals
@@ -193,7 +197,7 @@
     - *timeout
     - [app_url, it applies only with app_token]
   refused:
-    - [app_token app_token_file update_message, "use an incoming webhook as api_url, and remove it"]
+    - [app_token app_token_file update_message post_updates_to_thread, "use an incoming webhook as api_url, and remove it"]
     - [message_text, peermon sends only the attachment; move the text to pretext]
 
 - at: ["alertmanager.receivers[].slack_configs[].actions[]"]
@@ -208,6 +212,8 @@
 - at: ["alertmanager.receivers[].telegram_configs[]"]
   kept: send_resolved api_url bot_token bot_token_file chat_id message_thread_id message
     disable_notifications parse_mode http_config
+  without_effect:
+    - *timeout
   refused:
     - [chat_id_file, write the number as chat_id]
 

@@ -226,6 +226,7 @@ pub(super) fn copy_silences(
                 start: Some(silence.start),
                 duration: end(silence).since(silence.start).into(),
                 comment: silence.comment.clone(),
+                annotations: silence.annotations.clone(),
                 created_by: Some(silence.created_by.clone()),
                 copy_of: Some(silence.id.clone()),
                 ..CreateSilence::default()

@@ -78,14 +78,9 @@ pub(super) fn entry(run: &Run<'_>, map: &Value, key: &str) -> Value {
 }
 
 pub(super) fn join(run: &mut Run<'_>, items: &[Value], separator: &str) -> Outcome {
-    let texts: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
-    let texts = texts.ok_or_else(|| TemplateError::Type("`join` needs a list of texts".into()))?;
-    run.allocate(
-        texts
-            .iter()
-            .map(|text| 1 + text.len() + separator.len())
-            .sum(),
-    )?;
+    run.allocate(items.len() * (1 + separator.len()))?;
+    let texts = items.iter().map(|item| run.render(item));
+    let texts = texts.collect::<Outcome<Vec<_>>>()?;
     Ok(text(texts.join(separator)))
 }
 

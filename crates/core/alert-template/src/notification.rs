@@ -29,6 +29,7 @@ const DIALECT: Dialect = Dialect {
     variables: &[],
     hint: "a message has .Alerts and .CommonLabels",
     functions: &[
+        "addDuration",
         "append",
         "base64decode",
         "base64encode",
@@ -334,6 +335,16 @@ fn call(run: &mut Run<'_>, name: &str, arguments: &[Value]) -> Outcome {
             )
         }
         ("join", [Text(separator), List(_, items)]) => methods::join(run, items, separator)?,
+        ("join", [Text(_), Value::Nil]) => text(""),
+        ("addDuration", [Text(length), Value::Time(time)]) => {
+            let length = match &**length {
+                "0" => jiff::SignedDuration::ZERO,
+                length => length
+                    .parse()
+                    .map_err(|_| invalid("needs a duration such as -1h30m"))?,
+            };
+            Value::Int((time.nanoseconds() + length.as_nanos()).div_euclid(1_000_000) as i64)
+        }
         ("now", []) => methods::select(run, &Value::Time(Time::of(Some(run.now))), "Local", &[])?,
         ("since", [Value::Time(start)]) => {
             methods::duration(Time::of(Some(run.now)).nanoseconds() - start.nanoseconds())

@@ -192,6 +192,8 @@ fn newer_functions_of_messages_work() {
             r#"{"a":"\u003c\"","b":[1,2.5]}"#,
         ),
         ("urlUnescape `a+b%2Fc`", "a b/c"),
+        ("list 1 2.5 `a` true | join `,`", "1,2.5,a,true"),
+        ("toDate `2006` `1971` | addDuration `-1h30m`", "31530600000"),
         ("base64encode `a?>` | base64decode", "a?>"),
         ("(now.AddDate 1 1 30).Month", "March"),
         (

@@ -477,6 +477,9 @@ pub struct CreateSilence {
     /// The reason.
     #[serde(default)]
     pub comment: String,
+    /// Further texts, such as a link to a ticket. They have no effect.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
     /// A name to show as the creator, besides the caller's.
     pub created_by: Option<String>,
     /// The ID of the silence in an Alertmanager that it is a copy of.

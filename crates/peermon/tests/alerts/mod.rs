@@ -12,6 +12,7 @@ mod receivers;
 mod routing;
 mod rules;
 mod services;
+mod silence_api;
 mod templates;
 mod under_attack;
 mod web;

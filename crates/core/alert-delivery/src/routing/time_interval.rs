@@ -88,10 +88,10 @@ impl TimeInterval {
     ///
     /// # Errors
     ///
-    /// Fails unless `text` is a day or an ascending range such as `monday:friday`. The week begins on Sunday.
-    pub fn parse_weekdays(text: &str) -> Result<[i32; 2], IntervalError> {
+    /// Fails unless `text` is a day or a range such as `monday:friday`. One such as `friday:monday` gives two ranges.
+    pub fn parse_weekdays(text: &str) -> Result<Vec<[i32; 2]>, IntervalError> {
         let number = |name: &str| Some(WEEKDAYS.iter().position(|day| *day == name)? as i32);
-        parse_range(text, number, "monday:friday; the week begins with sunday")
+        parse_range(text, number, Some([0, 6]), "monday:friday")
     }
 
     /// Parses an entry of `days_of_month`.
@@ -99,7 +99,7 @@ impl TimeInterval {
     /// # Errors
     ///
     /// Fails unless `text` is a day or a range such as `1:7`. Negative days count from the end of the month.
-    pub fn parse_days_of_month(text: &str) -> Result<[i32; 2], IntervalError> {
+    pub fn parse_days_of_month(text: &str) -> Result<Vec<[i32; 2]>, IntervalError> {
         // To check the order of a range, assume a month of 28 days: -1 counts as day 28.
         let number = |text: &str| {
             text.parse()
@@ -110,7 +110,7 @@ impl TimeInterval {
         let (first, last) = text.split_once(':').unwrap_or((text, text));
         let range = number(first).zip(number(last));
         let range = range.filter(|(a, b)| ordinal(*a) <= ordinal(*b) && (*a > 0 || *b < 0));
-        range.map(<[i32; 2]>::from).ok_or(IntervalError {
+        range.map(|range| vec![range.into()]).ok_or(IntervalError {
             text: text.into(),
             example: "1:7 or -3:-1",
         })
@@ -120,12 +120,12 @@ impl TimeInterval {
     ///
     /// # Errors
     ///
-    /// Fails unless `text` is a month or an ascending range, by name or number.
-    pub fn parse_months(text: &str) -> Result<[i32; 2], IntervalError> {
+    /// Fails unless `text` is a month or a range, by name or number. One such as `november:february` gives two ranges.
+    pub fn parse_months(text: &str) -> Result<Vec<[i32; 2]>, IntervalError> {
         let named = |name: &str| Some(MONTHS.iter().position(|month| *month == name)? as i32 + 1);
         let number =
             |text: &str| named(text).or(text.parse().ok().filter(|n| (1..=12).contains(n)));
-        parse_range(text, number, "january:march or 1:3")
+        parse_range(text, number, Some([1, 12]), "january:march or 1:3")
     }
 
     /// Parses an entry of `years`.
@@ -133,8 +133,8 @@ impl TimeInterval {
     /// # Errors
     ///
     /// Fails unless `text` is a year or an ascending range.
-    pub fn parse_years(text: &str) -> Result<[i32; 2], IntervalError> {
-        parse_range(text, |text| text.parse().ok(), "2030:2032")
+    pub fn parse_years(text: &str) -> Result<Vec<[i32; 2]>, IntervalError> {
+        parse_range(text, |text| text.parse().ok(), None, "2030:2032")
     }
 
     pub(super) fn contains(&self, time: Timestamp, zones: &BTreeMap<String, Zone>) -> bool {
@@ -169,20 +169,23 @@ impl TimeInterval {
     }
 }
 
+/// Parses a value or a range. If the values are a `cycle`, a range can pass its end.
 fn parse_range(
     text: &str,
     number: impl Fn(&str) -> Option<i32>,
+    cycle: Option<[i32; 2]>,
     example: &'static str,
-) -> Result<[i32; 2], IntervalError> {
+) -> Result<Vec<[i32; 2]>, IntervalError> {
     let lower = text.to_lowercase();
     let (first, last) = lower.split_once(':').unwrap_or((&lower, &lower));
-    let range = number(first)
-        .zip(number(last))
-        .filter(|(first, last)| first <= last);
-    range.map(<[i32; 2]>::from).ok_or(IntervalError {
-        text: text.into(),
-        example,
-    })
+    match (number(first), number(last), cycle) {
+        (Some(first), Some(last), _) if first <= last => Ok(vec![[first, last]]),
+        (Some(first), Some(last), Some([start, end])) => Ok(vec![[first, end], [start, last]]),
+        _ => Err(IntervalError {
+            text: text.into(),
+            example,
+        }),
+    }
 }
 
 #[cfg(test)]
@@ -194,9 +197,9 @@ mod tests {
     fn all_fields_must_contain_the_local_time() -> Result<(), IntervalError> {
         let interval = TimeInterval {
             minutes: Some(vec![TimeInterval::parse_times("22:00", "24:00")?]),
-            weekdays: Some(vec![TimeInterval::parse_weekdays("Monday:friday")?]),
-            days_of_month: Some(vec![TimeInterval::parse_days_of_month("-2:-1")?]),
-            months: Some(vec![TimeInterval::parse_months("february")?]),
+            weekdays: Some(TimeInterval::parse_weekdays("Monday:friday")?),
+            days_of_month: Some(TimeInterval::parse_days_of_month("-2:-1")?),
+            months: Some(TimeInterval::parse_months("november:february")?),
             years: None,
             location: Some("east".into()),
         };
@@ -216,7 +219,11 @@ mod tests {
             let at = Timestamp::parse_rfc3339(time).expect("a time");
             assert_eq!(interval.contains(at, &zones), expected, "{time}");
         }
-        assert!(TimeInterval::parse_weekdays("saturday:sunday").is_err());
+        assert_eq!(
+            TimeInterval::parse_weekdays("friday:monday")?,
+            [[5, 6], [0, 1]]
+        );
+        assert!(TimeInterval::parse_years("2032:2030").is_err());
         assert!(TimeInterval::parse_times("22:00", "07:00").is_err());
         assert!(TimeInterval::parse_days_of_month("-1:5").is_err());
         Ok(())

@@ -4,7 +4,7 @@ use peermon_alert_rules::cluster::clock::SilenceTime;
 use peermon_api::Alert;
 use peermon_model::{Matcher, Matchers, NodeId, NodeRefs, Snapshot, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use utoipa::ToSchema;
 
@@ -44,6 +44,10 @@ pub struct Silence {
     pub copy_of: Option<String>,
     /// Why it was created.
     pub comment: String,
+    /// Further texts, such as a link to a ticket. They have no effect.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(required = false)]
+    pub annotations: BTreeMap<String, String>,
     /// The ID of the member that silenced itself. The silence covers no other member's alerts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]

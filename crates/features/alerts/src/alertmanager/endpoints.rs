@@ -59,6 +59,12 @@ struct AlertmanagerGroups(AlertmanagerAlerts);
 struct AlertmanagerSilences {
     /// Matchers that they must have.
     filter: Vec<String>,
+    /// Whether to include those that are in force. The default is true.
+    active: Option<bool>,
+    /// Whether to include those that start later. The default is true.
+    pending: Option<bool>,
+    /// It has no effect, because silences that have ended are not kept.
+    expired: Option<bool>,
 }
 
 /// Returns one silence in Alertmanager's form.
@@ -121,6 +127,7 @@ struct WrittenSilence {
     ends_at: String,
     created_by: String,
     comment: String,
+    annotations: Option<Labels>,
     /// Only a response needs it.
     status: Option<Labels>,
 }
@@ -145,6 +152,8 @@ pub struct ListedSilence {
     pub created_by: String,
     /// The reason.
     pub comment: String,
+    /// Further texts.
+    pub annotations: Labels,
 }
 
 impl TryFrom<WrittenSilence> for ListedSilence {
@@ -169,6 +178,7 @@ impl TryFrom<WrittenSilence> for ListedSilence {
             matchers,
             created_by: written.created_by,
             comment: written.comment,
+            annotations: written.annotations.unwrap_or_default(),
         })
     }
 }
@@ -360,6 +370,11 @@ async fn get_silences(
             .iter()
             .all(|text| matchers_of(silence).texts().contains(text))
     });
+    let time = now();
+    silences.retain(|silence| match silence.window(time) {
+        Some(window) if window.contains(&time) => request.active != Some(false),
+        _ => request.pending != Some(false),
+    });
     Ok(silences.iter().filter_map(describe_silence).collect())
 }
 
@@ -412,6 +427,7 @@ fn describe_silence(silence: &Silence) -> Option<Value> {
         "updatedAt": format_time(silence.created),
         "createdBy": silence.created_by.clone().unwrap_or_else(|| silence.author.to_string()),
         "comment": silence.comment,
+        "annotations": silence.annotations,
     }))
 }
 
@@ -475,6 +491,7 @@ async fn post_silence(cx: Context, caller: Caller, request: PostSilence) -> Resu
         start,
         duration: end.since(start.unwrap_or(time)).into(),
         comment: written.comment,
+        annotations: written.annotations.unwrap_or_default(),
         created_by: Some(written.created_by),
         ..CreateSilence::default()
     };

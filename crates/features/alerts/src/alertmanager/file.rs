@@ -92,7 +92,8 @@ impl AlertmanagerFile {
                     .unwrap_or(&path)
                     .display()
                     .to_string();
-                let text = std::fs::read_to_string(&path)
+                let text = std::fs::read(&path)
+                    .and_then(|bytes| peermon_model::text::decode(&bytes))
                     .map_err(|error| format!("cannot read {name}: {error}"));
                 let Some(text) = node.check(text) else {
                     continue;
@@ -239,13 +240,15 @@ fn read_label_names(node: &Node<'_>) -> Vec<String> {
 }
 
 fn read_times(node: &Node<'_>) -> TimeInterval {
+    type Parse = fn(&str) -> Result<Vec<[i32; 2]>, IntervalError>;
     let mut fields = node.fields();
-    let mut ranges = |name, parse: fn(&str) -> Result<[i32; 2], IntervalError>| {
+    let mut ranges = |name, parse: Parse| {
         let items = fields.take(name)?.items();
         Some(
             items
                 .iter()
                 .filter_map(|node| node.check(parse(&node.text()?)))
+                .flatten()
                 .collect(),
         )
     };

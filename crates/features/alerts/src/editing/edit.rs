@@ -417,6 +417,7 @@ impl Edit for CreateSilence {
             node_ids: refs,
             author: draft.principal().clone(),
             comment: self.comment.clone(),
+            annotations: self.annotations.clone(),
             created_by: self.created_by.clone(),
             copy_of: self.copy_of.clone(),
             created: draft.time(),

@@ -5,8 +5,8 @@ mod simulation;
 use super::{FileRule, Position, Problem, duration};
 use peermon_alert_template::Context;
 use peermon_model::names::{NAME_LABEL, Quoted};
-use peermon_model::{LabelSet, Labels};
-use peermon_promql::{MemoryStorage, Millis, Query, notation};
+use peermon_model::{LabelSet, Labels, Timestamp};
+use peermon_promql::{MemoryStorage, Millis, Query, Sample, notation};
 use peermon_yaml::Spanned;
 use serde::{Deserialize, Serialize};
 use simulation::{FiringAlert, Simulation};
@@ -48,6 +48,7 @@ pub struct TestFile {
 struct Test {
     name: Option<String>,
     interval: Option<Text>,
+    start_timestamp: Option<Text>,
     #[serde(default)]
     input_series: Vec<InputSeries>,
     #[serde(default)]
@@ -192,13 +193,18 @@ impl TestFile {
     ) -> Result<(), Problem> {
         let test = &spanned.value;
         let step = interval(self.evaluation_interval.as_ref(), INTERVAL)?;
-        let storage = load(&test.input_series, interval(test.interval.as_ref(), step)?)?;
+        let start = test.start_timestamp.as_ref().map_or(Ok(0), start_time)?;
+        let storage = load(
+            &test.input_series,
+            start,
+            interval(test.interval.as_ref(), step)?,
+        )?;
         let context = Context {
             external_labels: test.external_labels.clone(),
             external_url: test.external_url.clone(),
             ..Context::default()
         };
-        let mut simulation = Simulation::new(rules, storage, step, context)
+        let mut simulation = Simulation::new(rules, storage, start, step, context)
             .map_err(|error| Problem::at(spanned, error))?;
 
         let mut alert_cases = Vec::new();
@@ -277,7 +283,19 @@ fn eval_time(text: Option<&Text>, step: Millis) -> Result<Millis, Problem> {
     }
 }
 
-fn load(input: &[InputSeries], interval: Millis) -> Result<MemoryStorage, Problem> {
+/// Parses Unix seconds or an RFC 3339 time.
+fn start_time(text: &Text) -> Result<Millis, Problem> {
+    let from_seconds = text
+        .value
+        .parse::<u32>()
+        .ok()
+        .map(|seconds| Millis::from(seconds) * 1000);
+    let time = from_seconds.or_else(|| Some(Timestamp::parse_rfc3339(&text.value)?.as_millis()));
+    let message = "`start_timestamp`: expected Unix seconds or a time such as 2030-01-31T12:00:00Z";
+    time.ok_or_else(|| Problem::at(text, message))
+}
+
+fn load(input: &[InputSeries], start: Millis, interval: Millis) -> Result<MemoryStorage, Problem> {
     let mut storage = MemoryStorage::default();
     let mut samples = 0;
     for InputSeries { series, values } in input {
@@ -289,7 +307,14 @@ fn load(input: &[InputSeries], interval: Millis) -> Result<MemoryStorage, Proble
             let message = format!("a test may have at most {SAMPLES_MAX} input samples");
             return Err(Problem::at(values, message));
         }
-        storage.load(labels, interval, &numbers);
+
+        storage.load(labels.clone(), interval, &[]);
+        for (value, index) in numbers.into_iter().zip(0..) {
+            let time = start.saturating_add(interval.saturating_mul(index));
+            if let Some(value) = value {
+                storage.add(labels.clone(), Sample { time, value });
+            }
+        }
     }
     Ok(storage)
 }

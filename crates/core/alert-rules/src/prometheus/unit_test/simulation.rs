@@ -49,6 +49,8 @@ pub(super) struct Simulation {
     rules: Vec<SimulatedRule>,
     storage: MemoryStorage,
     context: Context,
+    /// The time of the first evaluation, from which all others count.
+    start: Millis,
     step: Millis,
     /// The time of the next evaluation.
     next: Millis,
@@ -65,6 +67,7 @@ impl Simulation {
     pub(super) fn new(
         rules: &[&FileRule],
         storage: MemoryStorage,
+        start: Millis,
         step: Millis,
         context: Context,
     ) -> Result<Simulation, Error> {
@@ -73,6 +76,7 @@ impl Simulation {
             rules: rules.collect::<Result<_, _>>()?,
             storage,
             context,
+            start,
             step,
             next: 0,
         })
@@ -82,7 +86,7 @@ impl Simulation {
     pub(super) fn advance(&mut self, time: Millis) -> Result<(), Error> {
         while self.next <= time {
             for rule in &mut self.rules {
-                rule.evaluate(self.next, &mut self.storage, &self.context)
+                rule.evaluate(self.start + self.next, &mut self.storage, &self.context)
                     .map_err(|cause| Error::Rule {
                         name: rule.name().into(),
                         time: self.next,
@@ -95,7 +99,7 @@ impl Simulation {
     }
 
     pub(super) fn query(&self, query: &Query, time: Millis) -> Result<Samples, Error> {
-        evaluate(query, time, &self.storage)
+        evaluate(query, self.start + time, &self.storage)
     }
 
     pub(super) fn has_alerting_rule(&self, name: &str) -> bool {
