@@ -893,6 +893,7 @@ export interface Responses {
       changed: {
         [k: string]: string[];
       };
+      previous_file?: string | null;
       removed: string[];
       site_labels_changed: boolean;
       unchanged: string[];
@@ -1103,6 +1104,9 @@ export interface AlertAction {
   timeout?: number;
 }
 export interface Silence {
+  annotations?: {
+    [k: string]: string;
+  };
   author: string;
   comment: string;
   copy_of?: string | null;

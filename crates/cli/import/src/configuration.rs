@@ -1,7 +1,7 @@
 //! Makes the cluster follow a `prometheus.yml`, an `alertmanager.yml` and rule files.
 
 use super::sizing::{Estimate, describe_long_windows};
-use super::{Args, alertmanager, home, overlap, remote_write, version};
+use super::{Args, alertmanager, home, other_file, overlap, remote_write, version};
 use crate::audiences::describe_audiences;
 use crate::rule_files::{Diagnostic, Format, Source, locate};
 use crate::wording::{count, describe_difference, print_notes};
@@ -56,7 +56,7 @@ pub(super) struct Options {
     /// Let scrape jobs read their secret files at each scrape [default: store the secrets, encrypted]
     #[arg(long)]
     keep_secret_files: bool,
-    /// Also replace what was not imported and has the same name, or drop an earlier option
+    /// Also replace what another prometheus.yml or command has added, or drop an earlier option
     #[arg(long)]
     replace: bool,
     /// Remove all rules that the files do not have, and restore the default rules
@@ -303,6 +303,7 @@ impl Site {
     /// as imported, so they stay when other files are imported later.
     fn add_own_file(&mut self, source: &Source) -> Vec<Diagnostic> {
         let mut contents = source.rules();
+        self.problems.append(&mut contents.unsupported);
         self.notes
             .extend(contents.warnings.iter().map(Diagnostic::to_string));
         let (all, own) = (&mut self.alerts, contents.settings);
@@ -432,6 +433,7 @@ impl Site {
         self.sources = Some(ApplySources {
             sources: file.sources,
             site_labels: Some(file.site_labels),
+            file: Some(other_file::identify(&additions.home, source.name.as_ref())),
             prune: true,
             replace: options.replace,
             dry_run: true,
@@ -471,7 +473,7 @@ impl Site {
     fn add_rules(&mut self, source: &Source, file: &PrometheusFile) {
         let contents = source.rules();
         self.problems
-            .extend(contents.errors.into_iter().chain(contents.warnings));
+            .extend([contents.errors, contents.unsupported, contents.warnings].concat());
         for mut written in contents.rules.into_iter().filter(Source::accepts) {
             written.rule.imported = true;
             written.rule.ignores_daemons = !file.sources.is_empty();
@@ -591,6 +593,7 @@ impl Site {
             notes: self.notes.clone(),
             ..Report::default()
         };
+        let mut previous_file = None;
         if let Some(request) = &mut self.sources {
             // Exports come first, so that they get the first scrapes.
             self.exports.dry_run = dry_run;
@@ -598,6 +601,10 @@ impl Site {
 
             request.dry_run = dry_run;
             let mut applied = client.call(request).map_err(|error| fatal(&error))?;
+            previous_file = applied
+                .previous_file
+                .take()
+                .filter(|_| dry_run && !request.replace);
             report.notes.append(&mut applied.warnings);
             report.differences = job_differences(applied);
             report
@@ -616,6 +623,13 @@ impl Site {
             Error::BadRequest(message) => fatal(&self.locate(message)),
             error => fatal(&error),
         })?;
+        if let Some(previous) = previous_file {
+            let rules = change.differences.iter().filter(|one| one.kind == "rule");
+            let of_file = Vec::from_iter(report.differences.iter().chain(rules).cloned());
+            if let Some(conflict) = other_file::conflict(&previous, &of_file) {
+                return Err(fatal(&conflict));
+            }
+        }
         report.differences.extend(change.differences);
         report.notes.extend(change.warnings);
         Ok(report)

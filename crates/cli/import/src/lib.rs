@@ -10,6 +10,7 @@ pub mod audiences;
 mod configuration;
 mod history;
 mod home;
+mod other_file;
 mod overlap;
 mod prometheus;
 mod remote_write;

@@ -3,11 +3,10 @@
 use peermon_alert::RuleError;
 use peermon_alert::prometheus::{FileRule, Position, Problem, RuleFile};
 use peermon_alerts::api::ApplyAlerts;
-use peermon_model::Registry;
+use peermon_model::{Registry, text};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::Read;
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -107,6 +106,8 @@ pub struct Contents {
     pub errors: Vec<Diagnostic>,
     /// The problems that do not.
     pub warnings: Vec<Diagnostic>,
+    /// The valid fields that the rules lack, although they would change a result.
+    pub unsupported: Vec<Diagnostic>,
 }
 
 impl Source {
@@ -114,8 +115,8 @@ impl Source {
     pub fn read(path: &Path) -> Result<Source, Diagnostic> {
         let name = path.display().to_string();
         let text = match name.as_str() {
-            "-" => read_text(std::io::stdin()),
-            _ => std::fs::File::open(path).and_then(read_text),
+            "-" => text::read(std::io::stdin(), FILE_BYTES_MAX),
+            _ => std::fs::File::open(path).and_then(|file| text::read(file, FILE_BYTES_MAX)),
         };
         let text = text.map_err(|error| {
             Diagnostic::without_position(&name, format!("cannot read the file: {error}"))
@@ -175,6 +176,7 @@ impl Source {
             settings,
             errors,
             warnings: file.warnings.into_iter().map(locate).collect(),
+            unsupported: file.unsupported.into_iter().map(locate).collect(),
         }
     }
 }
@@ -237,15 +239,6 @@ fn check_settings(rules: &[FileRule], settings: &ApplyAlerts) -> Vec<String> {
         peermon_alerts::check_size(sizes.len(), sizes.iter().sum(), settings.receivers.len());
     mistakes.extend(size.err().map(|error| error.to_string()));
     mistakes
-}
-
-fn read_text(reader: impl Read) -> std::io::Result<String> {
-    let text = std::io::read_to_string(reader.take(FILE_BYTES_MAX + 1))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        let message = format!("it is larger than {} MiB; split it", FILE_BYTES_MAX >> 20);
-        return Err(std::io::Error::other(message));
-    }
-    Ok(text)
 }
 
 /// A file without any known section has rules, unless it has the usual name of a configuration.

@@ -39,7 +39,7 @@ fn problems(place: &str, name: &str, value: Value) -> String {
         }
         "rules" => {
             let file = RuleFile::parse(&text);
-            [file.errors, file.warnings].concat()
+            [file.errors, file.unsupported].concat()
         }
         _ => {
             let additions = Additions::default();

@@ -105,6 +105,9 @@ pub struct ApplySources {
     pub sources: Vec<SourceDefinition>,
     /// Replaces the external labels and the relabelling of alerts.
     pub site_labels: Option<peermon_relabel::SiteLabels>,
+    /// The file that they are from, as `NODE:PATH`. It is remembered for the next request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
     /// Removes the other imported sources.
     pub prune: bool,
     /// Also replaces a source that was not imported, or that would lose `from_members` or `nodes`.
@@ -131,6 +134,9 @@ pub struct AppliedSources {
     pub removed: Vec<String>,
     /// Whether the external labels or the relabelling of alerts changed.
     pub site_labels_changed: bool,
+    /// The file of the previous import, if that was another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_file: Option<String>,
     /// Reasons why a source cannot run yet, such as a secret that no node has.
     #[serde(default)]
     pub warnings: Vec<String>,

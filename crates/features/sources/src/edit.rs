@@ -7,6 +7,7 @@ use crate::manager::{Manager, literal_names};
 use crate::scrape_job::Job;
 use crate::spec::{Origin, SETTINGS_PREFIX};
 use futures_util::future::join_all;
+use peermon_api::statement::SettingKey;
 use peermon_api::{Caller, Error};
 use peermon_model::NodeRefs;
 use peermon_relabel::SITE_LABELS;
@@ -18,6 +19,8 @@ use std::sync::Arc;
 const SETTINGS_SOURCES_MAX: usize = 2_000;
 /// The size of a setting.
 const DEFINITION_BYTES_MAX: usize = 64 << 10;
+/// The latest [`ApplySources::file`].
+const IMPORTED_FILE: SettingKey<String> = SettingKey::new("imported-file");
 
 pub(crate) fn start(manager: &Arc<Manager>) {
     let router = &manager.cx.router;
@@ -213,10 +216,16 @@ impl Edit for ApplySources {
         let old_labels = draft.get(SITE_LABELS, "").unwrap_or_default();
         let site_labels = site_labels.filter(|labels| **labels != old_labels);
         applied.site_labels_changed = site_labels.is_some();
+        let old_file = draft.get(IMPORTED_FILE, "");
+        let new_file = self.file.as_ref().filter(|_| self.file != old_file);
+        applied.previous_file = new_file.and(old_file);
         if self.dry_run {
             return Ok(applied);
         }
 
+        if let Some(file) = new_file {
+            draft.set(IMPORTED_FILE.to_string(), file)?;
+        }
         for (key, source) in writes {
             draft.set(key, source)?;
         }

@@ -35,7 +35,7 @@ enum Action {
     /// List the saved dashboards
     #[command(after_help = "Examples:\n  peermon dashboard list --json")]
     List,
-    /// Save a dashboard from Grafana or from `export`, replacing one with the same name
+    /// Save a dashboard from Grafana or from `export`, or update the one with its name and title
     #[command(
         visible_alias = "add",
         after_help = "\
@@ -65,6 +65,9 @@ struct ImportArgs {
     /// Name in the dashboard's URL [default: from the file's name]
     #[arg(long)]
     name: Option<String>,
+    /// Also replace a dashboard that has this name and another title
+    #[arg(long)]
+    replace: bool,
     /// Check the file and print what cannot be shown, without a daemon
     #[arg(long)]
     dry_run: bool,
@@ -123,12 +126,22 @@ fn import(
     } else {
         let daemon = connect(connection)?;
         let existing = daemon.call(&ListDashboards {})?;
+        let existing = existing.into_iter().find(|other| other.name == name);
+        if let Some(other) = existing
+            .as_ref()
+            .filter(|other| other.title != title && !args.replace)
+        {
+            return Err(Failure::new(format!(
+                "the dashboard {name} is {:?}, not {title:?}; choose another --name, or add --replace",
+                other.title
+            )));
+        }
         daemon.call(&SaveDashboard {
             name: name.clone(),
             dashboard,
             replaces: None,
         })?;
-        if existing.iter().any(|other| other.name == name) {
+        if existing.is_some() {
             "Replaced"
         } else {
             "Saved"
@@ -173,14 +186,7 @@ fn read(path: &Path) -> Result<String, Failure> {
     } else {
         Box::new(std::fs::File::open(path).map_err(|e| failure(&e))?)
     };
-
-    let mut text = String::new();
-    let mut limited = input.take(FILE_BYTES_MAX);
-    limited.read_to_string(&mut text).map_err(|e| failure(&e))?;
-    if limited.limit() == 0 {
-        return Err(failure(&format!("it exceeds {} MiB", FILE_BYTES_MAX >> 20)));
-    }
-    Ok(text)
+    peermon_model::text::read(input, FILE_BYTES_MAX).map_err(|e| failure(&e))
 }
 
 fn print_list(

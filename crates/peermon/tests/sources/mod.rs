@@ -1,12 +1,14 @@
 //! Sources on real daemons, against the programs that they read.
 
 mod cluster;
+mod import_conflicts;
 mod import_history;
 mod input;
 mod jobs;
 mod kinds;
 mod limits;
 mod panics;
+mod saved_files;
 mod verify;
 
 use anyhow::{Context, Result};
@@ -23,4 +25,10 @@ fn wait_for_source(lab: &LoopbackCluster, daemon: usize, name: &str, state: &str
         let found = entries.find(|entry| entry["name"] == name && entry["state"] == state);
         found.cloned().with_context(|| list.to_string())
     })
+}
+
+/// Checks that a command line fails on the first node, with `text` in its message.
+fn expect_error(lab: &LoopbackCluster, arguments: &str, text: &str) -> Result<()> {
+    let error = lab.shell(0, arguments).err().context("it succeeded")?;
+    peermon_testbed::contains(&peermon_testbed::squeeze(&error.to_string()), text)
 }

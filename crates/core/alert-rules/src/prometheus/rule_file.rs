@@ -18,8 +18,10 @@ pub struct RuleFile {
     pub rules: Vec<FileRule>,
     /// The mistakes. A file that has any must not be applied.
     pub errors: Vec<Problem>,
-    /// Problems that do not prevent applying the file, such as a Prometheus setting that peermon ignores.
+    /// Problems that do not prevent applying the file, such as a template that names an unknown field.
     pub warnings: Vec<Problem>,
+    /// The valid fields that `rules` lack, although they would change a result.
+    pub unsupported: Vec<Problem>,
 }
 
 /// A rule and where it is written.
@@ -67,6 +69,19 @@ struct Rule {
     keep_firing_for: Option<Text>,
     labels: Option<Templates>,
     annotations: Option<Templates>,
+    metadata: Option<Spanned<Metadata>>,
+}
+
+/// The description of a recorded metric. Prometheus uses it only with an experimental feature.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Metadata {
+    #[serde(rename = "type")]
+    kind: Option<Text>,
+    #[serde(rename = "help")]
+    _help: Option<String>,
+    #[serde(rename = "unit")]
+    _unit: Option<String>,
 }
 
 impl RuleFile {
@@ -104,8 +119,8 @@ impl RuleFile {
         )?;
         if let Some(written) = offset.and(group.query_offset.as_ref()) {
             let message =
-                format!("{context}: `query_offset` is ignored; use `offset` in the query");
-            self.warnings.push(Problem::at(written, message));
+                format!("{context}: peermon lacks `query_offset`; use `offset` in the query");
+            self.unsupported.push(Problem::at(written, message));
         }
 
         for written in group.rules.iter().flatten() {
@@ -140,6 +155,9 @@ impl RuleFile {
             return Err(Problem::at(name, format!("{context}: `expr` is missing")));
         };
         check_query(expr, &context)?;
+        if let Some(metadata) = &written.metadata {
+            check_metadata(metadata, written.record.is_some(), &context)?;
+        }
 
         // The rule's labels come after the group's labels, so they override group labels of the same name.
         let labels = || group.labels.iter().chain(&written.labels).flatten();
@@ -208,6 +226,36 @@ fn check_query(expr: &Text, context: &str) -> Result<(), Problem> {
         Err(error) => error.to_string(),
     };
     Err(Problem::at(expr, format!("{context}, `expr`, {problem}")))
+}
+
+fn check_metadata(
+    metadata: &Spanned<Metadata>,
+    is_recording: bool,
+    context: &str,
+) -> Result<(), Problem> {
+    const KINDS: [&str; 9] = [
+        "",
+        "counter",
+        "gauge",
+        "gaugehistogram",
+        "histogram",
+        "info",
+        "stateset",
+        "summary",
+        "unknown",
+    ];
+    if !is_recording {
+        let message = format!("{context}: only a recording rule can have `metadata`");
+        return Err(Problem::at(metadata, message));
+    }
+    match &metadata.value.kind {
+        Some(kind) if !KINDS.contains(&kind.value.as_str()) => {
+            let message =
+                format!("{context}, `metadata`: unknown type; write one such as counter or gauge");
+            Err(Problem::at(kind, message))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn check_recording(rule: &AlertRule, name: &Text, context: &str) -> Result<(), Problem> {

@@ -115,7 +115,7 @@ fn mistakes_name_their_rule_and_position() {
 }
 
 #[test]
-fn what_peermon_ignores_is_a_warning() {
+fn what_peermon_lacks_is_told_from_a_doubtful_template() {
     let file = RuleFile::parse(
         "
 groups:
@@ -126,9 +126,26 @@ groups:
   - {alert: A, expr: up, annotations: {a: '{{ .Valeu }}'}}
 ",
     );
-    let lines: Vec<_> = file.warnings.iter().map(|w| w.position.line).collect();
-    assert_eq!(lines, [5, 7]);
+    let lines = |problems: &[Problem]| Vec::from_iter(problems.iter().map(|one| one.position.line));
+    assert_eq!(
+        [lines(&file.unsupported), lines(&file.warnings)],
+        [[5], [7]]
+    );
     assert_eq!(valid(file).len(), 1);
+}
+
+#[test]
+fn only_a_recording_rule_has_metadata() {
+    for (rule, errors) in [
+        (
+            "record: a, expr: up, metadata: {type: gauge, help: Up., unit: ratio}",
+            0,
+        ),
+        ("record: a, expr: up, metadata: {type: meter}", 1),
+        ("alert: A, expr: up, metadata: {help: Up.}", 1),
+    ] {
+        assert_eq!(group("g", &[rule]).errors.len(), errors, "{rule}");
+    }
 }
 
 /// Applies a group to `stored`, and returns the keys of its rules.
@@ -226,6 +243,24 @@ fn groups_are_evaluated_in_the_given_order() {
         run(&rules, "group_eval_order: [first, second]", test).passed,
         1
     );
+}
+
+#[test]
+fn start_timestamp_moves_samples_and_evaluations() {
+    let rules = valid(group("g", &["record: b, expr: timestamp(a) + a"]));
+    for start in ["86400", "'1970-01-02T00:00:00Z'"] {
+        let test = format!(
+            "start_timestamp: {start}, input_series: [{{series: a, values: 1 2}}], \
+             promql_expr_test: [{{expr: b, eval_time: 1m, exp_samples: [{{labels: b, value: 86462}}]}}]"
+        );
+        assert_eq!(run(&rules, "", &test).passed, 1, "{start}");
+    }
+}
+
+#[test]
+fn rule_has_the_durations_of_an_instant_query() {
+    let rule = "alert: A, expr: 'count_over_time(x[step() + 2m]) == 2'";
+    assert_eq!(firing(&valid(group("g", &[rule])), "1 1 _ 1"), ".#..");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Reads the jobs of a `prometheus.yml`.
 
+use super::target::UNIX_SOCKET;
 use super::{Job, SCRAPE};
 use crate::api::SourceDefinition;
 use crate::error::{DefinitionError, DefinitionError::Invalid};
@@ -10,7 +11,7 @@ use peermon_model::names::NODE_JOB;
 use peermon_model::{Escaping, Labels};
 use peermon_outbound::config::{Files, HttpConfig};
 use peermon_outbound::paths::Paths;
-use peermon_relabel::{Rule, SiteLabels};
+use peermon_relabel::{Rule, RuleConfig, SiteLabels};
 use peermon_yaml::{Document, Fields, Node, Position, Problem};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -19,6 +20,19 @@ use std::time::Duration;
 /// Prometheus's defaults, which differ from those of `peermon source add`.
 const DEFAULT_INTERVAL: Period = Period(Duration::from_mins(1));
 const DEFAULT_TIMEOUT: Period = Period(Duration::from_secs(10));
+/// The labels that ask for something that peermon lacks, unless they are empty or false, and the next step.
+const UNSUPPORTED_LABELS: [(&str, &str); 3] = [
+    (
+        UNIX_SOCKET,
+        "peermon scrapes only over TCP; let the exporter listen on a port",
+    ),
+    ("__scrape_native_histograms__", NO_NATIVE_HISTOGRAMS),
+    (
+        "__convert_classic_histograms_to_nhcb__",
+        NO_NATIVE_HISTOGRAMS,
+    ),
+];
+const NO_NATIVE_HISTOGRAMS: &str = "peermon has no native histograms; query the _bucket series";
 
 /// The parts of a Prometheus configuration that are about scraping.
 #[derive(Debug)]
@@ -180,6 +194,7 @@ fn convert(
         .job_name
         .clone()
         .ok_or_else(|| Invalid("job_name is missing".into()))?;
+    check_target_labels(&job)?;
     let interval = job
         .scrape_interval
         .or(global.scrape_interval)
@@ -259,6 +274,23 @@ fn convert(
         serde_json::from_value(fields).map_err(DefinitionError::other)?;
     source.name = Some(Job::new(source.clone(), Origin::Settings)?.name().into());
     Ok(source)
+}
+
+/// Fails if the job lists a target with one of [`UNSUPPORTED_LABELS`], or has a rule that sets one.
+fn check_target_labels(job: &ScrapeConfig) -> Result<(), DefinitionError> {
+    let listed = job
+        .static_configs
+        .iter()
+        .flat_map(|group| group.labels.clone());
+    let rules = job.relabel_configs.iter().cloned().map(RuleConfig::from);
+    let assigned = rules.map(|rule| (rule.target_label, rule.replacement.unwrap_or("$1".into())));
+    for (name, value) in listed.chain(assigned) {
+        let unsupported = UNSUPPORTED_LABELS.iter().find(|(label, _)| *label == name);
+        if let Some((_, step)) = unsupported.filter(|_| !["", "false"].contains(&value.as_str())) {
+            return Err(Invalid(format!("{name}: {step}, and remove the label")));
+        }
+    }
+    Ok(())
 }
 
 /// Makes the paths of a job absolute and stores its credentials. Returns whether a poller must still

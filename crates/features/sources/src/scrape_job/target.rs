@@ -18,6 +18,7 @@ const SCHEME: &str = "__scheme__";
 const PATH: &str = "__metrics_path__";
 const INTERVAL: &str = "__scrape_interval__";
 const TIMEOUT: &str = "__scrape_timeout__";
+pub(super) const UNIX_SOCKET: &str = "__unix_socket__";
 /// Starts the label that has the first value of a URL's parameter.
 const PARAMETER: &str = "__param_";
 /// The parameter that tells an exporter which other machine to measure.
@@ -349,6 +350,7 @@ impl Job {
         let measured = probed
             .or(discovered.get(ADDRESS))
             .map(|text| host_in(text).unwrap_or(text.into()));
+        let has_socket = candidate.labels.contains_key(UNIX_SOCKET);
         let mut labels = candidate.labels;
         labels.retain(|name, _| !name.starts_with("__") && name != PUSHED_BY);
         if !self.spec.is_single {
@@ -360,7 +362,8 @@ impl Job {
         Ok(Target {
             refusal: (self.has_credentials && !candidate.is_trusted)
                 .then(|| self.withhold_credentials(&address, &host))
-                .flatten(),
+                .flatten()
+                .or(has_socket.then_some(TargetRefusal::UnixSocket)),
             labels: labels.into(),
             discovered: discovered.clone(),
             measured_host: measured.filter(|measured| !measured.eq_ignore_ascii_case(&host)),

@@ -231,6 +231,31 @@ fn parse(text: &str) -> Result<PrometheusFile, String> {
     file.map_err(|error| format!("{}: {}", error.position.line, error.message))
 }
 
+#[test]
+fn target_on_a_unix_socket_is_refused() {
+    for field in [
+        "static_configs: [{targets: ['db:1'], labels: {__unix_socket__: /run/a}}]",
+        "relabel_configs: [{target_label: __unix_socket__, replacement: /run/a}]",
+    ] {
+        let error = parse(&format!("scrape_configs: [{{job_name: a, {field}}}]")).unwrap_err();
+        assert!(error.contains("only over TCP"), "{error}");
+    }
+
+    let job = web(json!({"static_configs": []}));
+    let found = [discovered("db:1", &[("__unix_socket__", "/run/a")])];
+    let refusal = job.resolve(found.iter()).targets.remove(0).refusal;
+    assert_eq!(refusal, Some(crate::error::TargetRefusal::UnixSocket));
+}
+
+#[test]
+fn relabelling_can_keep_a_thousand_metrics() {
+    let names = Vec::from_iter((0..1_000).map(|n| format!("app_queue{n}_wait{n}_seconds_total")));
+    let rule = json!({"source_labels": ["__name__"], "action": "keep", "regex": names.join("|") + "|go_.*"});
+    let file = json!({"scrape_configs": [{"job_name": "a", "static_configs": [], "metric_relabel_configs": [rule]}]});
+    let source = parse(&file.to_string()).unwrap().sources.remove(0);
+    assert!(crate::edit::validate(&source).is_ok());
+}
+
 /// Returns a table of nodes named `n0`, `n1` and so on, at `10.0.0.0` and so on.
 fn table(count: usize) -> Snapshot {
     let cluster = testing::Cluster::new(count, &[]);

@@ -82,6 +82,7 @@ impl Report {
         let contents = source.rules();
         self.rules += contents.rules.len();
         self.errors.extend(contents.errors);
+        self.warnings.extend(contents.unsupported);
         self.warnings.extend(contents.warnings);
         for rule in &contents.rules {
             // As in the daemon, a rule from a Prometheus file may name any metric.

@@ -1,0 +1,46 @@
+//! Keeps the import of one `prometheus.yml` from undoing that of another.
+
+use peermon_alerts::api::{AlertDifference, AlertEffect};
+use std::path::{Component, Path, PathBuf};
+
+/// The fields of a job that only say where its file is.
+const PLACE_FIELDS: [&str; 3] = ["home", "local_hosts", "node_ids"];
+
+/// Returns what tells a file from others, as `NODE:PATH`. Links are not followed, because a deployment often changes
+/// their targets.
+pub(super) fn identify(node: &str, file: &Path) -> String {
+    let mut path = PathBuf::new();
+    for part in std::path::absolute(file)
+        .unwrap_or(file.into())
+        .components()
+    {
+        match part {
+            Component::ParentDir => drop(path.pop()),
+            part => path.push(part),
+        }
+    }
+    format!("{node}:{}", path.display())
+}
+
+/// Returns the error if one of the `differences` replaces something of the `previous` file.
+pub(super) fn conflict(previous: &str, differences: &[AlertDifference]) -> Option<String> {
+    let is_move = |one: &AlertDifference| {
+        !one.fields.is_empty()
+            && one
+                .fields
+                .iter()
+                .all(|field| PLACE_FIELDS.contains(&field.as_str()))
+    };
+    differences.iter().find_map(|one| {
+        let verb = match one.effect {
+            AlertEffect::Removed => "remove",
+            AlertEffect::Changed if !is_move(one) => "change",
+            _ => return None,
+        };
+        Some(format!(
+            "the cluster follows {previous}, and this other file would {verb} its {} {}; merge the files, for \
+             example with scrape_config_files, or add --replace",
+            one.kind, one.name
+        ))
+    })
+}
