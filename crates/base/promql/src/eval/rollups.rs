@@ -3,10 +3,13 @@
 //! A rollup has no gap, so its samples are taken to be evenly spaced. A window that contains whole
 //! rollups needs no estimate.
 
-use crate::functions::window::Estimate;
+use crate::functions::window::{Estimate, Window};
 use crate::{Detail, Error, Millis, Read, Sample, StoredSeries};
 use peermon_model::Bucket;
 use std::ops::Range;
+
+/// The most by which an estimated quantile or deviation may be wrong, as a fraction of it.
+const ERROR_MAX: f64 = 0.05;
 
 /// The contents of one window.
 #[derive(Default)]
@@ -38,15 +41,24 @@ impl Clipped {
     }
 }
 
-/// Returns whether the window function `name` can be computed from this rollup.
-pub(super) fn suffices_for(name: &str, bucket: &Bucket) -> bool {
-    match name {
-        "changes" | "idelta" | "quantile_over_time" | "stddev_over_time" | "stdvar_over_time" => {
-            !varies(bucket)
-        }
-        "resets" => bucket.reset_sum == 0.0,
-        _ => true,
+/// Returns whether the rollups of a window show that `result` is, or is close to, what the function `name` gives for
+/// their samples.
+pub(super) fn confirm(name: &str, window: &Window<'_>, result: f64) -> bool {
+    let mut rollups = window.rollups.iter();
+    if !rollups.clone().any(varies) {
+        return true;
     }
+    let bounds = match name {
+        "changes" | "idelta" => return false,
+        "resets" => return rollups.all(|rollup| rollup.reset_sum == 0.0),
+        "quantile_over_time" => window.quantile_bounds(),
+        "stdvar_over_time" => window.variance_bounds(),
+        "stddev_over_time" => window.variance_bounds().map(f64::sqrt),
+        _ => return true,
+    };
+    let is_close =
+        |bound: f64| bound == result || (bound - result).abs() <= ERROR_MAX * result.abs();
+    result.is_nan() || bounds.into_iter().all(is_close)
 }
 
 /// Fails if a read within a subquery looks into rollups. The subquery would take their estimates for samples.

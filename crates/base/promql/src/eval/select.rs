@@ -1,6 +1,6 @@
 //! Selectors, subqueries and the functions of windows.
 
-use super::rollups::{Clipped, check_subquery, needs_samples, outer_samples, suffices_for};
+use super::rollups::{Clipped, check_subquery, confirm, needs_samples, outer_samples};
 use super::{Evaluator, SERIES_WORK, Sink, edges, samples, wrong_type};
 use crate::ast::{Edges, Expr, Selection, Timing};
 use crate::budget::Held;
@@ -230,13 +230,6 @@ impl Evaluator<'_> {
             let has_rollups = candidates.any(|index| series.rollup(index).is_some());
             if has_rollups {
                 clipped.fill(series, indices, (start, end), function.estimate);
-                if !clipped
-                    .buckets
-                    .iter()
-                    .all(|one| suffices_for(slide.name, one))
-                {
-                    return Err(needs_samples(slide.name.into(), series));
-                }
                 window.samples = &clipped.samples;
                 window.rollups = &clipped.buckets;
             }
@@ -247,6 +240,9 @@ impl Evaluator<'_> {
                 _ if window.samples.is_empty() => None,
                 _ => (function.reduce)(&window),
             };
+            if has_rollups && result.is_some_and(|value| !confirm(slide.name, &window, value)) {
+                return Err(needs_samples(slide.name.into(), series));
+            }
             values.push(result.unwrap_or(ABSENT));
 
             work += if reads_all || has_rollups {

@@ -81,6 +81,30 @@ impl Window<'_> {
         })
     }
 
+    /// Returns the lowest and the highest quantile that the samples of the rollups can have.
+    pub(crate) fn quantile_bounds(&self) -> [f64; 2] {
+        let extremes: [fn(&Bucket) -> f64; 2] = [|rollup| rollup.min, |rollup| rollup.max];
+        extremes.map(|extreme| {
+            let all = self
+                .rollups
+                .iter()
+                .map(|one| (extreme(one), one.count as f64));
+            statistics::weighted_quantile(self.parameter, &mut Vec::from_iter(all))
+        })
+    }
+
+    /// Returns the same for the variance. That within a rollup is limited by the Bhatia-Davis inequality.
+    pub(crate) fn variance_bounds(&self) -> [f64; 2] {
+        let mut between = Variance::default();
+        let mut within = 0.0;
+        for rollup in self.rollups {
+            let (mean, count) = (rollup.mean(), rollup.count as f64);
+            between.add_weighted(mean, count);
+            within += (rollup.max - mean) * (mean - rollup.min) * count;
+        }
+        [between.value(), between.value() + within / self.count()]
+    }
+
     /// Reduces the values, or their summaries in one field of the rollups.
     fn reduce<S: Statistic>(&self, field: impl Fn(&Bucket) -> f64) -> f64 {
         match self.rollups {

@@ -159,6 +159,20 @@ fn function_is_close_to_its_value_over_the_samples_or_fails() {
 }
 
 #[test]
+fn spread_of_a_smooth_series_is_estimated() {
+    let steps = |minute: Millis| Some((1000 + minute / 60 * 100 + minute % 7) as f64);
+    let gauge = Rollups::hourly(steps);
+    for text in ["quantile_over_time(0.9, x[7h])", "stddev_over_time(x[7h])"] {
+        let [found, expected] = [&gauge as &dyn Storage, &gauge.samples]
+            .map(|storage| value_at(text, 6 * HOUR, storage).unwrap());
+        assert!(
+            (found / expected - 1.0).abs() < 0.05,
+            "{text}: {found} for {expected}"
+        );
+    }
+}
+
+#[test]
 fn results_exist_exactly_when_they_did_for_the_samples() {
     let gauge = Rollups::hourly(|minute| match minute {
         0..7 | 70..170 | 200..203 | 251..254 => None,
