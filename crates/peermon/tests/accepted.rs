@@ -246,7 +246,7 @@ fn pushed_series_lasts_through_a_restart_and_a_crash() -> Result<()> {
     let count = points(&lab.daemons[0], "count_over_time(app.queue[1h])")?;
     assert_eq!(count[0].1, 2.0);
 
-    lab.run(0, "push app.done 1 --ttl 1h")?;
+    lab.run(0, "push app.done 1 --ttl 8d")?;
     let file = lab.daemons[0].state_dir().join("pushed.json");
     eventually("the file", || {
         ensure!(std::fs::read_to_string(&file)?.contains("app.done"));
@@ -254,6 +254,7 @@ fn pushed_series_lasts_through_a_restart_and_a_crash() -> Result<()> {
     })?;
     lab.daemons[0].kill()?;
     lab.daemons[0].restart()?;
+    assert_eq!(points(&lab.daemons[0], "app.queue")?[0].1, 50.0);
     lab.shows(0, "metrics --pushed", "app.done 1")?;
     lab.shows(0, "metrics --pushed", "app.queue 50")
 }

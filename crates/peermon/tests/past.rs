@@ -65,7 +65,7 @@ fn samples_and_lists_have_the_labels_of_their_time() -> Result<()> {
     eventually("the removal", || lab.run(0, "nodes remove n2"))?;
     lab.run(0, "config set labels.rack r2 --nodes n1")?;
     expect(&lab, &in_rack("r2"), None, 1.0)?;
-    expect(&lab, "count(node_load1{instance='n1'})", None, 1.0)?;
+    expect(&lab, "count(node_load1)", None, 2.0)?;
     expect(&lab, &in_rack("r1"), Some(then), 3.0)?;
     expect(&lab, &format!("absent({})", in_rack("r2")), Some(then), 1.0)?;
 

@@ -149,7 +149,9 @@ impl FromStr for NodeSelector {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let text = match text.trim() {
+        // A file of hosts has one on each line.
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        let text = match Vec::from_iter(lines).join(",").as_str() {
             "*" => "@all".into(),
             label if label.contains('=') && !label.contains('@') => format!("@{label}"),
             text => text.into(),
@@ -286,6 +288,7 @@ mod tests {
         for (text, expected) in [
             ("all", "n0 n1 n2"),
             ("n[1-9]", "n1 n2"),
+            ("n0\r\nn2\n", "n0 n2"),
             ("up", "n0 n1"),
             ("rack", "n1"),
             ("rack=r1", "n1"),

@@ -31,7 +31,7 @@ impl HistorySource {
     }
 }
 
-/// Asks whether a member that is not running has history of which no running node has a copy.
+/// Asks whether a member that is not running has history that the copies on running nodes lack.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct IsOnlyCopy(pub peermon_model::NodeId);
 

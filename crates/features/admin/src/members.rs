@@ -365,8 +365,8 @@ async fn require_copy(admin: &Admin, node: &peermon_model::NodeEntry) -> Result<
     let request = IsOnlyCopy(node.record.id);
     match admin.cx.peer_call(admin.cx.host.id(), &request).await {
         Ok(true) => Err(Error::Conflict(format!(
-            "no running node has a copy of the history of {name}; start {name} or a node that has a \
-             copy, or give that history up with `peermon nodes remove {name} --delete-history`",
+            "no running node has a copy of all the history of {name}; start {name} or the other stopped \
+             nodes, or give that history up with `peermon nodes remove {name} --delete-history`",
             name = node.record.name
         ))),
         // A daemon can be built without history.
@@ -400,8 +400,10 @@ impl Edit for Forget {
             let entry = members.recorded.get(id);
             let entry = entry.filter(|entry| entry.replaced_by.is_none());
             let former = entry.and_then(|entry| FormerLabels::of(*id, entry, draft.time()));
-            if let Some(former) = former.filter(|former| !former.labels.is_empty()) {
-                draft.set_until(format!("{FORMER_LABELS}{}", former.key()), &former, None)?;
+            if let Some(former) = former {
+                // Without labels, it only ends the node's series.
+                let expires = former.labels.is_empty().then_some(expires);
+                draft.set_until(format!("{FORMER_LABELS}{}", former.key()), &former, expires)?;
             }
             names.push(format!("{name} ({})", id.short()));
         }

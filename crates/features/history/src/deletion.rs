@@ -3,9 +3,11 @@
 //! The request is a cluster setting, so a holder that is off now deletes its copy when it returns.
 
 use crate::api::{DeleteHistory, RecordedHistory, RecordedHistoryQuery};
+use crate::recording::recorder::HEARTBEAT;
 use crate::replication::ring;
 use crate::store::worker::Worker;
-use peermon_api::history::{IsOnlyCopy, QUERY_TIMEOUT};
+use peermon_api::history::{HistorySource, IsOnlyCopy, QUERY_TIMEOUT};
+use peermon_api::query::Evaluate;
 use peermon_api::statement::SettingKey;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::{JOB, UP};
@@ -117,21 +119,46 @@ async fn is_only_copy(cx: Context, _: NodeId, IsOnlyCopy(id): IsOnlyCopy) -> Res
             .flat_map(|(_, logs)| logs)
             .any(|logs| !logs.is_empty())
         {
-            return Ok(false);
+            return lacks_part(&cx, &table, author).await;
         }
     }
     Ok(true)
+}
+
+/// Returns whether the copies on running nodes lack a period of a node's history that a stopped node may have. It looks
+/// as far back as this node's own samples reach.
+async fn lacks_part(cx: &Context, table: &Snapshot, author: &NodeEntry) -> Result<bool, Error> {
+    if are_others_running(table, author) {
+        return Ok(false);
+    }
+    let tiers = cx.retention();
+    let seconds = tiers.first().map_or(0.0, |raw| raw.achieved_seconds);
+    let name = author.record.name.as_str();
+    let request = Evaluate {
+        query: format!(
+            "max_over_time({}{{instance={name:?}}}[{}s])",
+            HEARTBEAT.name,
+            seconds.max(1.0).ceil()
+        ),
+        source: HistorySource::Embedded,
+        ..Evaluate::default()
+    };
+    let unanswered = cx.call(&request).await?.unanswered;
+    Ok(unanswered
+        .iter()
+        .any(|one| one.node == name && !one.unknown.is_empty()))
+}
+
+fn are_others_running(table: &Snapshot, author: &NodeEntry) -> bool {
+    let is_other = |node: &&NodeEntry| !node.hidden && node.record.name != author.record.name;
+    table.nodes.iter().filter(is_other).all(is_live)
 }
 
 /// Returns whether a node has stopped before it could make copies, rather than lost its holders.
 fn was_too_brief(table: &Snapshot, author: &NodeEntry) -> bool {
     // An incarnation is the time of a start.
     let started = crate::timestamp(author.record.incarnation.0.into());
-    let mut others = table
-        .nodes
-        .iter()
-        .filter(|node| !node.hidden && node.record.name != author.record.name);
-    (now() - author.in_state).since(started) < FIRST_COPY_TIME && others.all(is_live)
+    (now() - author.in_state).since(started) < FIRST_COPY_TIME && are_others_running(table, author)
 }
 
 async fn list_recorded(

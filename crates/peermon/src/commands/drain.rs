@@ -4,7 +4,7 @@ use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use peermon_admin::api::{Drain, DrainView, ListDrains, Undrain};
 use peermon_api::{Connection, ConnectionExt, Error};
 use peermon_model::Timestamp;
-use peermon_model::units::parse_duration;
+use peermon_model::units::{exact_seconds, parse_duration};
 use peermon_runtime::now;
 use std::time::Duration;
 
@@ -119,13 +119,13 @@ fn add(
     }
 
     if !changed.is_empty() {
-        let end = describe_end(duration.map(seconds));
+        let end = describe_end(duration.map(exact_seconds));
         lines.push(format!("Drained {} {end}.", changed.join(", ")));
     }
     current.retain(|drain| drain.silenced_until.is_some());
     let silenced = Vec::from_iter(current.into_iter().map(|drain| drain.node));
     lines.push(match silence {
-        Some(duration) => format!("Alerts are silenced for {}.", seconds(duration)),
+        Some(duration) => format!("Alerts are silenced for {}.", exact_seconds(duration)),
         None if silenced.is_empty() => {
             "Alerts continue; to stop them, add --silence DURATION.".into()
         }

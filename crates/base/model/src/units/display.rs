@@ -69,6 +69,19 @@ pub fn seconds(s: f64) -> String {
     }
 }
 
+/// Like [`seconds`], for a duration that someone has chosen. It is not rounded, so 5400 is `90 min`.
+pub fn exact_seconds(s: f64) -> String {
+    let rounded = seconds(s);
+    if super::parse_duration(&rounded).is_ok_and(|parsed| parsed.as_secs_f64() == s) {
+        return rounded;
+    }
+    let mut units = [(3600.0, "h"), (60.0, "min")].into_iter();
+    let (length, unit) = units
+        .find(|(length, _)| s % length == 0.0)
+        .unwrap_or((1.0, "s"));
+    format!("{} {unit}", s / length)
+}
+
 /// Formats the age of a sample with a resolution of 0.1 s.
 pub fn age(s: f64) -> String {
     if s.abs() < 0.099_95 {

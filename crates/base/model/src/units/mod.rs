@@ -19,7 +19,7 @@ mod tests;
 mod vital;
 
 pub use dimension::{Dimension, UNITS, UnitSuffix, find, suggestion};
-pub use display::{age, bytes, format, number, percent, rate, seconds};
+pub use display::{age, bytes, exact_seconds, format, number, percent, rate, seconds};
 pub use parse::{ParseError, parse_bytes, parse_duration, parse_percent};
 pub use short::{
     short_bytes, short_count, short_latency, short_number, short_percent, short_rate, short_seconds,

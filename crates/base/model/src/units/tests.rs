@@ -83,3 +83,9 @@ fn percentage_needs_its_sign() {
     assert_eq!(parse_percent("50 %"), Ok(0.5));
     assert!(parse_percent("50").is_err());
 }
+
+#[test]
+fn chosen_duration_is_not_rounded() {
+    let texts = [7200.0, 5400.0, 150.0, 216_000.0].map(super::exact_seconds);
+    assert_eq!(texts, ["2 h", "90 min", "150 s", "60 h"]);
+}

@@ -19,6 +19,8 @@ const LABELS_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 512;
 const HELP_BYTES_MAX: usize = 256;
 const DEFAULT_TTL: Duration = Duration::from_mins(5);
+/// Long enough for the result of a yearly job.
+const TTL_MAX: Duration = Duration::from_hours(400 * 24);
 const DEFAULT_HELP: &str = "Pushed metric.";
 /// The least time between two samples of a series that history can tell apart.
 const RESOLUTION: Duration = Duration::from_millis(1);
@@ -43,7 +45,7 @@ struct Pushes {
 
 async fn push(pushes: Arc<Pushes>, caller: Caller, request: Push) -> Result<Pushed, Error> {
     let cx = &pushes.cx;
-    let ttl = peermon_channel::seconds("ttl", request.ttl).map_err(Error::BadRequest)?;
+    let ttl = request.ttl.map_or(Ok(DEFAULT_TTL), check_ttl)?;
     let total = request.samples.len();
     cx.admit_samples(&caller.principal, total).await?;
     let publisher = Publisher {
@@ -52,7 +54,7 @@ async fn push(pushes: Arc<Pushes>, caller: Caller, request: Push) -> Result<Push
         pushed_by: (caller.role < Role::Admin).then(|| caller.principal.to_string()),
         target: cx.host.name(),
         time: peermon_runtime::now(),
-        ttl: ttl.unwrap_or(DEFAULT_TTL),
+        ttl,
     };
 
     let mut points = Vec::with_capacity(total);
@@ -216,6 +218,16 @@ impl Publisher<'_> {
         }
         Ok(())
     }
+}
+
+fn check_ttl(seconds: f64) -> Result<Duration, Error> {
+    let ttl = Duration::try_from_secs_f64(seconds).ok();
+    ttl.filter(|ttl| (Duration::from_millis(10)..=TTL_MAX).contains(ttl))
+        .ok_or_else(|| {
+            Error::BadRequest(format!(
+                "`ttl` must be between 10ms and 400d, got {seconds}s"
+            ))
+        })
 }
 
 fn check_details(sample: &PushSample) -> Result<(), String> {

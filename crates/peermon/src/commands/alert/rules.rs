@@ -1,6 +1,6 @@
 use super::shared::{one_line, severity_cell};
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Table, seconds};
+use crate::output::{Cell, Column, Output, Table};
 use peermon_alerts::api::{AlertRule, AlertRuleView, ListAlertRules};
 use peermon_api::{Connection, ConnectionExt};
 use std::collections::BTreeMap;
@@ -101,7 +101,7 @@ pub(super) fn run(
             Cell::optional(
                 Some(rule.for_duration.get().as_secs_f64())
                     .filter(|for_duration| *for_duration > 0.0),
-                seconds,
+                peermon_model::units::exact_seconds,
             ),
             Cell::new(one_line(&rule.when)),
         ]);

@@ -394,9 +394,18 @@ impl Prepared {
         }
         if self.brief {
             let query = self.query.to_string();
-            let node_labels = NodeLabels::new(&cx.host.table(), |_| true);
+            let reads = self.query.reads(self.grid)?;
+            // An instant selector gives no value to the labels that a node had before its time.
+            let first = |read: &Read| match read.detail {
+                Detail::Latest => read.start + promql::LOOKBACK - 1,
+                Detail::Window => read.start,
+            };
+            let start = reads.iter().map(first).min();
+            let start = start.map_or(self.end, Timestamp::from_millis);
+            let node_labels = NodeLabels::since(cx, &cx.host.table(), start, |_| true);
+            let node_labels = node_labels.into_unchanged();
             for one in &mut series {
-                one.omit_node_labels(&query, node_labels.by_instance());
+                one.omit_node_labels(&query, &node_labels);
             }
         }
 

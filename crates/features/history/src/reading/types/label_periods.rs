@@ -9,6 +9,8 @@ pub(super) struct Period {
     pub(super) until: Millis,
     /// `None` if the query does not select them.
     pub(super) labels: Option<LabelSet>,
+    /// Whether it begins with the removal of the node, which ends the series.
+    pub(super) follows_removal: bool,
 }
 
 /// Returns the parts of `series` that have samples. At no time do two of them have a value.
@@ -21,7 +23,7 @@ pub(super) fn divide(
     detail: Detail,
 ) -> Vec<StoredSeries> {
     periods.dedup_by(|later, earlier| {
-        let is_same = later.labels == earlier.labels;
+        let is_same = later.labels == earlier.labels && !later.follows_removal;
         if is_same {
             earlier.until = later.until;
         }
@@ -31,7 +33,12 @@ pub(super) fn divide(
     let mut parts = Vec::<StoredSeries>::new();
     let mut first = 0;
     let mut start = Millis::MIN;
-    for Period { until, labels } in periods {
+    for Period {
+        until,
+        labels,
+        follows_removal,
+    } in periods
+    {
         let after = series.samples.partition_point(|one| one.time < until);
         // A rollup cannot be divided, and belongs to the period of its last sample.
         let end = rollup(series, after).map_or(until, |next| next.bucket.first_time.min(until));
@@ -47,6 +54,7 @@ pub(super) fn divide(
         };
         let carried = series.samples[..indices.start].last().filter(|previous| {
             detail == Detail::Latest
+                && !follows_removal
                 && start - previous.time < series.lookback
                 && indices
                     .clone()
@@ -113,6 +121,7 @@ mod tests {
         let periods = racks.iter().map(|&(until, rack)| Period {
             until,
             labels: rack.map(|rack| [("rack", rack)].into()),
+            follows_removal: false,
         });
         let describe = |part: &StoredSeries| {
             let samples = part.samples.iter().map(|one| match is_stale(one.value) {

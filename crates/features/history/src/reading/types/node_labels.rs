@@ -82,9 +82,12 @@ impl NodeLabels {
         self
     }
 
-    /// Returns the latest labels of each member, by its name.
-    pub(crate) fn by_instance(&self) -> &BTreeMap<String, LabelSet> {
-        &self.by_instance
+    /// Returns the labels of each member whose labels have not changed, by its name.
+    pub(crate) fn into_unchanged(mut self) -> BTreeMap<String, LabelSet> {
+        let former = &self.former;
+        self.by_instance
+            .retain(|name, _| !former.contains_key(name));
+        self.by_instance
     }
 
     /// Returns whether any of the members has this label.
@@ -150,8 +153,10 @@ impl NodeLabels {
             series.labels = series_labels(key, self.latest(&key.target));
             return visit(series);
         }
+        let is_removed = !self.by_instance.contains_key(&key.target);
         let periods = self.periods(&key.target).map(|(until, labels)| Period {
             until,
+            follows_removal: is_removed && until == Millis::MAX,
             labels: matches_series(&read.selector, key, labels).then(|| series_labels(key, labels)),
         });
         let divided = label_periods::divide(&series, periods.collect(), read.detail);

@@ -291,9 +291,11 @@ impl Storage for NodeStorage<'_> {
         let mut outages: Option<Gaps> = None;
         self.visit(&need, &mut |found| {
             is_found = true;
-            let may_have_outage = shows_outages && self.may_have_outage(&found, &need);
+            // A pushed series can have outlasted an outage without a new sample.
+            let is_current = found.data.is_live && need.is_present();
+            let may_have_outage =
+                shows_outages && !is_current && self.may_have_outage(&found, &need);
             let mut data = found.data;
-            let is_live = data.is_live;
             if may_have_outage {
                 if outages.is_none() {
                     outages = Some(self.find_outages(&need)?);
@@ -306,11 +308,7 @@ impl Storage for NodeStorage<'_> {
 
             let described = Arc::clone(&data.series);
             let mut series = to_stored(data, peermon_model::LabelSet::new());
-            if let Some(last) = series
-                .samples
-                .last()
-                .filter(|_| is_live && need.is_present())
-            {
+            if let Some(last) = series.samples.last().filter(|_| is_current) {
                 series.lookback = series.lookback.max(read.end - last.time + 1);
             }
             let labels = &self.wanted.labels;
