@@ -254,6 +254,7 @@ fn pushed_series_lasts_through_a_restart_and_a_crash() -> Result<()> {
     })?;
     lab.daemons[0].kill()?;
     lab.daemons[0].restart()?;
+    lab.daemons[0].wait_until_ready()?;
     assert_eq!(points(&lab.daemons[0], "app.queue")?[0].1, 50.0);
     lab.shows(0, "metrics --pushed", "app.done 1")?;
     lab.shows(0, "metrics --pushed", "app.queue 50")
