@@ -18,6 +18,8 @@ fn changes_in_a_partition_converge_and_survive_a_restart() {
                 .iter()
                 .try_for_each(|daemon| daemon.sees(ALL))?;
             left.run("config set labels.deleted yes")?;
+            // A node can be removed only where its history has a copy.
+            cluster.daemons[2].shows("status", "2 of 2")?;
             cluster.testbed.partition(&[0, 1])?;
             left.sees("node-1 node-2")?;
             right.sees("node-3 node-4")?;

@@ -71,6 +71,8 @@ pub struct Tally {
     pub approximate: usize,
     /// Lacking points, with a warning.
     pub partial: usize,
+    /// Refused, because the query needs samples that have expired.
+    pub refused: usize,
     /// Anything else.
     pub wrong: usize,
 }
@@ -115,6 +117,12 @@ pub fn run(case: &Case, binary: &Path) -> Result<Outcome> {
                 continue;
             }
             let actual = request.send(&server.api)?;
+            let has_samples = store.finest(request.first_time()) == Some(Tier::Samples);
+            let error = actual.error.as_deref().unwrap_or_default();
+            if !has_samples && error.contains("needs single samples") {
+                tally.refused += 1;
+                continue;
+            }
             let wrong = tally.judge(expected, &actual);
             let found = circumstances::describe(stage, request, &wrong, &samples, &store);
             outcome.differences.extend(found);
@@ -158,8 +166,14 @@ impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{}: {} equal, {} empty on both sides, {} approximate, {} partial, {} wrong",
-            self.stage, self.equal, self.empty, self.approximate, self.partial, self.wrong
+            "{}: {} equal, {} empty on both sides, {} approximate, {} partial, {} refused, {} wrong",
+            self.stage,
+            self.equal,
+            self.empty,
+            self.approximate,
+            self.partial,
+            self.refused,
+            self.wrong
         )
     }
 }
