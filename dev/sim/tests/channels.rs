@@ -273,7 +273,10 @@ impl Subscriber {
                         );
                     }
                 }
-                LinkEvent::Partials(_) | LinkEvent::Status(_) | LinkEvent::Interrupted(_) => {}
+                LinkEvent::Partials(_)
+                | LinkEvent::Sent(_)
+                | LinkEvent::Status(_)
+                | LinkEvent::Interrupted(_) => {}
             }
         }
     }

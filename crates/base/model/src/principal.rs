@@ -42,6 +42,7 @@ pub enum Principal {
     Remote(NodeId, Arc<Principal>),
 }
 
+const REMOTE_WRITE_OF: &str = "remote write of ";
 /// The length of the text by which a member names its client.
 const REMOTE_NAME_BYTES_MAX: usize = 200;
 
@@ -92,6 +93,16 @@ impl Principal {
             self,
             User(_) | Token(_) | ProxyUser(_) | Administrator(_) | Guest(_)
         )
+    }
+
+    /// Returns the producer of the series of a `client` whose remote write counts as scraped.
+    pub fn remote_writer(client: &Principal) -> Principal {
+        Principal::Source(format!("{REMOTE_WRITE_OF}{client}").into())
+    }
+
+    /// Returns whether it is a [`Principal::remote_writer`].
+    pub fn is_remote_writer(&self) -> bool {
+        matches!(self, Principal::Source(name) if name.starts_with(REMOTE_WRITE_OF))
     }
 
     /// Returns whether its samples are sent to a node, instead of being polled or computed there.

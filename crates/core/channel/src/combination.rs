@@ -4,10 +4,11 @@ use crate::pipeline::Pipeline;
 use crate::plan::{Computation, Plan};
 use crate::queue::Queue;
 use crate::results::{Answers, Results};
-use crate::{budget, failure};
+use crate::{Sent, budget, failure, sent};
 use peermon_api::Error;
 use peermon_model::{Instant, Point, Timestamp};
-use peermon_promql::{Budget, Combiner, Grid, MemoryStorage, Part, Partial};
+use peermon_promql::{Budget, Combine, Combiner, Grid, MemoryStorage, Part, Partial};
+use std::borrow::Cow;
 use std::time::Duration;
 
 /// The work of merging one series of a partial result, in samples.
@@ -20,8 +21,20 @@ pub struct Combination {
     results: Vec<Results>,
     /// An empty combiner for each part of each query, which knows the shape of its results.
     shapes: Vec<Combiner>,
+    combines: Vec<Combine>,
     pipeline: Pipeline,
     period: Duration,
+}
+
+/// What one source contributes to a [`Combination`].
+#[derive(Clone, Copy, Debug)]
+pub struct Share<'a> {
+    /// The source's name.
+    pub node: &'a str,
+    /// Its latest results, which [`Combination::accepts`].
+    pub partials: &'a [Partial],
+    /// Their sent series.
+    pub sent: &'a [Sent],
 }
 
 impl Combination {
@@ -31,15 +44,18 @@ impl Combination {
             return None;
         }
         let mut shapes = Vec::new();
+        let mut combines = Vec::new();
         for query in plan.combined.iter().flatten() {
             let divided = Grid::instant(0).and_then(|grid| query.plan(grid));
             let divided = divided.expect("the plan has checked the query");
             shapes.extend(divided.parts().iter().map(Part::combiner));
+            combines.extend(divided.parts().iter().map(|part| part.combine));
         }
         Some(Combination {
             computations: plan.combined.clone(),
             results: Results::for_each(&plan.combined, plan.hold, 0).collect(),
             shapes,
+            combines,
             pipeline: Pipeline::new(plan, usize::MAX),
             period: plan.period(),
         })
@@ -58,6 +74,33 @@ impl Combination {
                 .iter()
                 .zip(partials)
                 .all(|(shape, part)| shape.check(part).is_ok())
+    }
+
+    /// Returns the results of each source, without those that only repeat the series of other sources. Earlier `shares`
+    /// are preferred.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Conflict`] if two results overlap in part, because a series would count twice.
+    pub fn count_once<'a>(&self, shares: &[Share<'a>]) -> Result<Vec<Cow<'a, [Partial]>>, Error> {
+        let mut all = Vec::from_iter(shares.iter().map(|share| Cow::Borrowed(share.partials)));
+        for (part, combine) in self.combines.iter().enumerate() {
+            if matches!(combine, Combine::Min | Combine::Max) {
+                continue;
+            }
+            let sent = Vec::from_iter(shares.iter().map(|share| share.sent.get(part)));
+            let repeats = sent::repeats(&sent).map_err(|position| {
+                Error::Conflict(format!(
+                    "some series are sent both to {} and to another node, and would count twice; select only \
+                     one of those nodes, or use `peermon query`",
+                    shares[position].node
+                ))
+            })?;
+            for position in repeats {
+                all[position].to_mut()[part] = Partial::default();
+            }
+        }
+        Ok(all)
     }
 
     /// Returns whether a query has had a result recently.

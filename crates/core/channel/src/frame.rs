@@ -1,7 +1,7 @@
 //! The messages from a source to a subscriber. Each series is described once, then named by ID.
 
-use crate::SERIES_MAX;
 use crate::queue::Queue;
+use crate::{SERIES_MAX, Sent};
 use peermon_model::{Point, Series, SeriesId, Timestamp};
 use peermon_promql::Partial;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,9 @@ pub struct Frame {
     samples: Vec<(SeriesId, i64, f64)>,
     /// The results for all parts of the queries that combine nodes, which replace earlier ones.
     pub(crate) partials: Option<Vec<Partial>>,
+    /// What each of those results has of sent series, if that has changed. It is empty if none has any.
+    #[serde(default)]
+    pub(crate) sent: Option<Vec<Sent>>,
 }
 
 impl Frame {

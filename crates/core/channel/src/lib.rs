@@ -23,17 +23,19 @@ mod pipeline;
 mod plan;
 mod queue;
 mod results;
+mod sent;
 mod source;
 #[cfg(test)]
 mod tests;
 
-pub use combination::Combination;
+pub use combination::{Combination, Share};
 pub use frame::{Frame, Status};
 pub use link::{Action, Link, LinkEvent, RENEWAL_INTERVAL};
 pub use node::Node;
 pub use pipeline::Origin;
 pub use plan::{Definition, Plan, Trigger, parse_quantity, seconds};
 pub use queue::{QUEUE_SAMPLES_MAX, Queue};
+pub use sent::Sent;
 pub use source::{Source, Window};
 
 use peermon_api::Error;

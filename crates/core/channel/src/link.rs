@@ -1,6 +1,7 @@
 //! The subscriber's end of the stream from one source.
 
 use crate::LEASE;
+use crate::Sent;
 use crate::frame::{Decoder, Frame, Status};
 use peermon_model::{Backoff, Instant, Point};
 use peermon_promql::Partial;
@@ -36,6 +37,7 @@ enum State {
         decoder: Decoder,
         /// The memory of the latest partial results, which the caller keeps.
         partials_bytes: usize,
+        sent_bytes: usize,
         renew_at: Instant,
         expires: Instant,
     },
@@ -60,6 +62,8 @@ pub enum LinkEvent {
     Points(Vec<Point>),
     /// New partial results arrived, for a [`Combination`](crate::Combination).
     Partials(Vec<Partial>),
+    /// Their sent series have changed.
+    Sent(Vec<Sent>),
     /// The stream opened, or the source's state changed.
     Status(Status),
     /// The stream failed for this reason. It is not repeated for each attempt.
@@ -100,12 +104,17 @@ impl Link {
         let State::Open {
             decoder,
             partials_bytes,
+            sent_bytes,
             ..
         } = &mut self.state
         else {
             return;
         };
         let status = frame.status;
+        let sent = frame.sent.take();
+        if let Some(sent) = &sent {
+            *sent_bytes = sent.iter().map(Sent::memory_bytes).sum();
+        }
         let partials = frame.partials.take();
         if let Some(partials) = &partials {
             let series_bytes: usize = partials.iter().map(Partial::memory_bytes).sum();
@@ -121,6 +130,7 @@ impl Link {
         }
         self.heard = now;
         self.events.extend(status.map(LinkEvent::Status));
+        self.events.extend(sent.map(LinkEvent::Sent));
         self.events.extend(partials.map(LinkEvent::Partials));
         self.events.push_back(LinkEvent::Points(points));
     }
@@ -158,8 +168,9 @@ impl Link {
             State::Open {
                 decoder,
                 partials_bytes,
+                sent_bytes,
                 ..
-            } => decoder.memory_bytes() + partials_bytes,
+            } => decoder.memory_bytes() + partials_bytes + sent_bytes,
             State::Waiting { .. } | State::Closing => 0,
         }
     }
@@ -178,6 +189,7 @@ impl Link {
                 self.state = State::Open {
                     decoder: Decoder::default(),
                     partials_bytes: 0,
+                    sent_bytes: 0,
                     renew_at: now + RENEWAL_INTERVAL,
                     expires: now + LEASE,
                 };

@@ -4,7 +4,7 @@ use crate::input::Input;
 use crate::pipeline::Origin;
 use crate::plan::Plan;
 use crate::results::Results;
-use crate::{EVALUATION_WORK_MAX, Node, budget};
+use crate::{EVALUATION_WORK_MAX, Node, Sent, budget};
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{Instant, LabelSet, Point, Series, SeriesId, Timestamp};
 use peermon_promql::{Budget, Error, Grid, Partial};
@@ -62,6 +62,9 @@ impl LiveQueries {
             series_max,
             latest: None,
             is_unsent: false,
+            node: node.name.clone(),
+            sent: Vec::new(),
+            has_sent_changed: false,
         });
         LiveQueries {
             local: local.collect(),
@@ -159,6 +162,12 @@ impl LiveQueries {
         parts.is_unsent = false;
         parts.latest.clone()
     }
+
+    /// Returns the sent series of the partial results if they have changed.
+    pub(crate) fn poll_sent(&mut self) -> Option<Vec<Sent>> {
+        let parts = self.parts.as_mut()?;
+        std::mem::take(&mut parts.has_sent_changed).then(|| parts.sent.clone())
+    }
 }
 
 /// A query that the source evaluates alone.
@@ -231,6 +240,10 @@ struct Parts {
     /// The results of the parts of all queries, in order.
     latest: Option<Vec<Partial>>,
     is_unsent: bool,
+    node: String,
+    /// One for each result, unless all are empty.
+    sent: Vec<Sent>,
+    has_sent_changed: bool,
 }
 
 impl Parts {
@@ -238,6 +251,7 @@ impl Parts {
     fn evaluate(&mut self, time: Timestamp, budget: &dyn Budget) -> Result<(), Error> {
         let grid = Grid::instant(time.as_millis())?;
         let mut partials = Vec::new();
+        let mut sent = Vec::new();
         for Input { query, buffer, .. } in &mut self.inputs {
             if buffer.dropped() > 0 {
                 return Err(Error::Limit(
@@ -248,6 +262,7 @@ impl Parts {
             buffer.expire(grid.end());
             for part in query.plan(grid)?.parts() {
                 partials.push(part.evaluate(buffer, budget)?);
+                sent.push(Sent::of(&part.query, buffer, &self.node));
             }
         }
 
@@ -259,7 +274,12 @@ impl Parts {
                  series or nodes, or group by fewer labels"
             )));
         }
-        self.is_unsent |= self.latest.as_ref() != Some(&partials);
+        if sent.iter().all(Sent::is_empty) {
+            sent.clear();
+        }
+        self.has_sent_changed |= sent != self.sent;
+        self.sent = sent;
+        self.is_unsent |= self.has_sent_changed || self.latest.as_ref() != Some(&partials);
         self.latest = Some(partials);
         Ok(())
     }

@@ -250,6 +250,7 @@ impl Source {
         let status = self.status();
         frame.status = (self.reported.replace(status) != Some(status)).then_some(status);
         frame.partials = self.queries.poll_partials();
+        frame.sent = self.queries.poll_sent();
         Some(frame)
     }
 

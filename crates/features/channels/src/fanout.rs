@@ -5,10 +5,11 @@ use crate::inbox::{Inbox, notice};
 use crate::meter::Meter;
 use peermon_api::Error;
 use peermon_api::channels::{ChannelView, WatchEvent, WatchNotice};
-use peermon_channel::{Combination, LinkEvent, Plan, SERIES_MAX, Status};
+use peermon_channel::{Combination, LinkEvent, Plan, SERIES_MAX, Sent, Share, Status};
 use peermon_model::{NodeId, Point, SeriesId, units};
 use peermon_promql::Partial;
 use peermon_runtime::Context;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -44,6 +45,9 @@ struct SourceState {
     latest: Latest,
     /// Its latest share of the queries that combine nodes.
     partials: Option<Vec<Partial>>,
+    /// When that last changed.
+    changed: peermon_model::Instant,
+    sent: Vec<Sent>,
     /// Whether the clients have been told that its data is missing.
     is_unavailable: bool,
     /// A notice that still applies, for clients that join later.
@@ -144,6 +148,7 @@ impl Fanout {
                 self.samples.add(points.len() as f64);
                 self.deliver(&points, 0);
             }
+            LinkEvent::Sent(sent) => source.sent = sent,
             LinkEvent::Partials(partials) => {
                 let count = partials.iter().flat_map(Partial::labels).count();
                 self.samples.add(count as f64);
@@ -153,6 +158,7 @@ impl Fanout {
                     .is_some_and(|c| c.accepts(&partials))
                 {
                     source.partials = Some(partials);
+                    source.changed = self.cx.host.now();
                 } else if !source.is_unavailable {
                     self.interrupt(id, "its partial results do not suit the query");
                 }
@@ -231,9 +237,22 @@ impl Fanout {
             .sources
             .values()
             .filter(|source| !source.is_unavailable);
-        let partials: Vec<_> = available.filter_map(|s| s.partials.as_deref()).collect();
+        let mut available = Vec::from_iter(available);
+        // Of two nodes that have had the same series, the one that still gets samples counts.
+        available
+            .sort_by_key(|source| Reverse((!source.sent.is_empty()).then_some(source.changed)));
+        let shares = Vec::from_iter(available.into_iter().filter_map(|source| {
+            Some(Share {
+                node: &source.name,
+                partials: source.partials.as_deref()?,
+                sent: &source.sent,
+            })
+        }));
         let dropped_before = combination.dropped();
-        let result = combination.evaluate(self.cx.host.now(), peermon_runtime::now(), &partials);
+        let result = combination.count_once(&shares).and_then(|partials| {
+            let partials = Vec::from_iter(partials.iter().map(|one| &**one));
+            combination.evaluate(self.cx.host.now(), peermon_runtime::now(), &partials)
+        });
         if let dropped @ 1.. = combination.dropped() - dropped_before {
             self.drops = self.drops.saturating_add(dropped);
             self.notify(&dropped_notice(&self.cx.host.name(), dropped));
@@ -375,6 +394,7 @@ impl SourceState {
     fn disconnect(&mut self) -> Vec<Point> {
         self.status = None;
         self.partials = None;
+        self.sent.clear();
         self.cost = 0.0;
         let latest = std::mem::take(&mut self.latest).0.into_values();
         latest

@@ -227,6 +227,48 @@ async fn sum_groups_by_node_label_and_reports_failed_nodes() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn series_that_is_sent_to_two_nodes_counts_once_or_the_sum_fails() -> Result<()> {
+    let cluster = cluster(2);
+    let write = |node: usize, instance: &str, value: f64| -> Result<()> {
+        let spec = SeriesSpec {
+            key: peermon_model::SeriesKey::new(instance, "app.x").with_label("job", "app"),
+            unit: peermon_model::Unit::None,
+            kind: peermon_model::Kind::Gauge,
+            has_own_time: false,
+            help: "Sent.".into(),
+            ttl: Duration::from_mins(5),
+        };
+        let bus = cluster.node(node).bus;
+        let producer = Principal::remote_writer(&user("prometheus").principal);
+        bus.publish(vec![Point {
+            series: bus.register(&producer, spec)?,
+            time: peermon_runtime::now(),
+            value,
+        }]);
+        Ok(())
+    };
+    for node in [0, 1] {
+        write(node, "a", 1.0)?;
+        write(node, "b", 2.0)?;
+    }
+    let mut stream = cluster.node(0).subscribe(&query("sum(app.x)")).await?;
+    let mut latest = async || -> Result<String> {
+        sleep(Duration::from_millis(2100)).await;
+        received(&mut stream).await
+    };
+    assert!(latest().await?.split(' ').all(|word| word == "*=3"));
+
+    write(1, "a", 5.0)?;
+    assert!(latest().await?.ends_with("*=7"));
+    write(0, "c", 10.0)?;
+    write(1, "d", 20.0)?;
+    assert!(latest().await?.contains("Unavailable"));
+    write(1, "c", 10.0)?;
+    assert!(latest().await?.ends_with("*=37"));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn sum_waits_for_a_source_that_is_filling_its_window() -> Result<()> {
     let cluster = cluster(2);
     let slow = cluster.node(1);

@@ -109,7 +109,7 @@ impl<'a> Sender<'a> {
         };
         let series_max = listed.or((caller.role >= Role::Admin).then_some(ADMIN_SERIES_MAX));
         let producer = match series_max {
-            Some(_) => Principal::Source(format!("remote write of {}", caller.principal).into()),
+            Some(_) => Principal::remote_writer(&caller.principal),
             None => caller.principal.clone(),
         };
         Sender {
