@@ -134,13 +134,19 @@ fn filter_at_the_source_cuts_the_bytes_on_the_wire() {
             let source = &cluster.daemons[1];
             push(source, [1000])?;
             let mut bytes = Vec::new();
-            for (query, expected) in [("app.x", 100_001), ("app.x >= 99", 1001)] {
+            for (query, expected) in [("app.x", 20_001), ("app.x >= 99", 201)] {
                 let mut stream = here.client().subscribe(&watch(query, "node-2"))?;
                 read_until(&mut stream, ends_with(1000))?;
 
                 let before = received_bytes(here)?;
-                push(source, (0..100_000).map(|index| index % 100).chain([1000]))?;
-                ensure!(read_until(&mut stream, ends_with(1000))?.samples.len() == expected);
+                let values = (0..20_000).map(|index| index % 100).chain([1000]);
+                // A series takes 1,000 samples a second, so the client must read during the push.
+                let received = std::thread::scope(|scope| {
+                    let pusher = scope.spawn(|| push(source, values));
+                    let received = read_until(&mut stream, ends_with(1000));
+                    pusher.join().expect("no panic").and(received)
+                })?;
+                ensure!(received.samples.len() == expected);
                 bytes.push(received_bytes(here)? - before);
 
                 drop(stream);
@@ -249,7 +255,7 @@ fn watch_wait_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
                     .spawn()
             };
             let logged = |text: &str| Ok(std::fs::read_to_string(log.path())?.contains(text));
-            let mut watcher = spawn("watch app.x>=1 --count 2 --timeout 3m --json")?;
+            let mut watcher = spawn("watch app.x>=1 --count 3 --timeout 3m --json")?;
             let mut waiter = spawn("wait app.x==2 --allow-unknown --timeout 3m")?;
             let mut pusher = spawn("push app.x")?;
             let mut input = pusher.stdin.take().context("no pipe")?;
@@ -265,11 +271,18 @@ fn watch_wait_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
                     == 2)
             })
             .with_context(|| std::fs::read_to_string(log.path()).unwrap_or_default())?;
+            // The restarted daemon restores the series, whose value the watcher then gets again.
+            let saved = daemon.state_dir().join("pushed.json");
+            until("the series to be saved", || Ok(saved.exists()))?;
             daemon.kill()?;
             writeln!(input, "0")?;
             until("the failed push", || logged("line 4: "))?;
             daemon.restart()?;
             until("the gap", || logged("\"event\":\"gap\""))?;
+            until("the restored value", || {
+                let text = std::fs::read_to_string(log.path())?;
+                Ok(text.matches("\"value\":1.0").count() == 2)
+            })?;
             writeln!(input, "2")?;
             ensure!(watcher.wait()?.success() && logged("\"value\":2.0")?);
             ensure!(waiter.wait()?.success());
