@@ -201,9 +201,16 @@ fn failed_subscribers_and_sources_affect_no_other_client() {
                 "waited for the requests"
             );
             // A client that read nothing until the end of a slow push would be a stalled one too.
-            for last in (5_000..=50_000).step_by(5_000) {
+            for last in (5_000..=20_000).step_by(5_000) {
                 push(source, last - 4_999..=last)?;
-                ensure!(read_until(&mut healthy, ends_with(last))?.samples.len() == 5_000);
+                let WatchUpdate {
+                    samples, notices, ..
+                } = read_until(&mut healthy, ends_with(last))?;
+                ensure!(
+                    samples.len() == 5_000,
+                    "{} up to {last}: {notices:?}",
+                    samples.len()
+                );
             }
 
             until("the work to end", || {

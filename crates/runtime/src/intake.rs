@@ -10,8 +10,8 @@ use peermon_model::{Instant, Principal, TokenBucket};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The samples that one client may send in a second. That is four for each series that it may have.
-const SAMPLES_PER_SECOND: f64 = 20_000.0;
+/// The samples that one client may send in a second. It is about what two daemons can pass to a subscriber.
+const SAMPLES_PER_SECOND: f64 = 200_000.0;
 /// What it may send at once after a pause, such as a backlog.
 const SAMPLES_BURST: f64 = 1_000_000.0;
 
@@ -88,6 +88,6 @@ mod tests {
         assert!(intake.admit(&ada, 1).await.is_err());
 
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(intake.admit(&ada, 19_999).await, Ok(()));
+        assert_eq!(intake.admit(&ada, 199_999).await, Ok(()));
     }
 }

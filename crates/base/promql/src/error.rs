@@ -41,7 +41,9 @@ fn period_advice(since: Option<crate::Millis>) -> String {
     let next_minute = |time: crate::Millis| peermon_model::Timestamp::from_millis(time + 59_999);
     match since.and_then(|time| next_minute(time).to_utc()) {
         Some(utc) => format!("it works for the time since {}", utc.strftime("%F %R UTC")),
-        None => "it works within history.retention.raw".into(),
+        None => {
+            "it works for more recent times, at most as far back as history.retention.raw".into()
+        }
     }
 }
 

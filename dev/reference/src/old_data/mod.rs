@@ -117,7 +117,9 @@ pub fn run(case: &Case, binary: &Path) -> Result<Outcome> {
                 continue;
             }
             let actual = request.send(&server.api)?;
-            let has_samples = store.finest(request.first_time()) == Some(Tier::Samples);
+            // Once hours expire, the last block of them lacks some minutes, and is read in place of its samples.
+            let has_samples = tier != Some(Tier::Hours)
+                && store.finest(request.first_time()) == Some(Tier::Samples);
             let error = actual.error.as_deref().unwrap_or_default();
             if !has_samples && error.contains("needs single samples") {
                 tally.refused += 1;

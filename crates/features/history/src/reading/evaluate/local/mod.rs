@@ -213,7 +213,11 @@ impl<'a> NodeStorage<'a> {
         {
             let tiers = self.task.evaluator.cx.retention();
             let raw = tiers.iter().find(|tier| tier.tier == "raw");
-            *since = raw.map(|raw| now().as_millis() - (raw.achieved_seconds * 1000.0) as Millis);
+            let oldest =
+                raw.map(|raw| now().as_millis() - (raw.achieved_seconds * 1000.0) as Millis);
+            // A block of rollups is read whole, even if samples remain of its last part.
+            let read = span(&self.task.work.needs().unwrap_or_default());
+            *since = oldest.filter(|oldest| *oldest >= read.end);
         }
         error
     }
