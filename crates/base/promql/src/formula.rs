@@ -1,6 +1,6 @@
 //! Duration expressions, such as `2 * step()`, whose value can depend on the steps of the query.
 
-use crate::ast::{OPERATORS, Operator};
+use crate::operator::{OPERATORS, Operator};
 use crate::{Error, Grid, Millis};
 use std::fmt;
 

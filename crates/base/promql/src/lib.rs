@@ -38,6 +38,7 @@ mod memory;
 mod mistakes;
 mod monotonic;
 pub mod notation;
+mod operator;
 mod parse;
 mod print;
 mod query;
