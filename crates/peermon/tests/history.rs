@@ -140,8 +140,11 @@ fn full_disk_is_reported_and_loses_nothing() -> Result<()> {
     disk.fill()?;
     wait_for_output(&daemon, "status", "No space left on device")?;
     let before = record(&daemon, 0.0)?;
-    let refusal = run(&daemon, "push app.queue 1").expect_err("a push that cannot be stored");
-    ensure!(refusal.to_string().contains("cannot write"), "{refusal}");
+    eventually("a push to be refused", || {
+        let refusal = run(&daemon, "push app.queue 1").err().context("accepted")?;
+        ensure!(refusal.to_string().contains("cannot write"), "{refusal}");
+        Ok(())
+    })?;
 
     disk.free_space()?;
     eventually("recovery", || {

@@ -497,10 +497,16 @@ fn check_queries(daemon: &Daemon) -> Result<()> {
         ("resets(moved_total[5m])", 200, 0.0),
         ("count_over_time(moved_total[5m])", 200, 12.0),
     ] {
-        let response = daemon.client().call(&Evaluate {
+        let request = Evaluate {
             query: query.into(),
             to: Some(at(second)),
             ..Evaluate::default()
+        };
+        // On a busy machine, the store can exceed its time limit.
+        let response = eventually(query, || {
+            let response = daemon.client().call(&request)?;
+            ensure!(response.unanswered.is_empty(), "{response:?}");
+            Ok(response)
         })?;
         let values = response.series.iter().map(|series| series.points[0].1);
         assert_eq!(Vec::from_iter(values), [expected], "{query}: {response:?}");

@@ -165,7 +165,7 @@ impl Worker {
             clock_stepped: None,
             restart_at: None,
             needs_maintenance: false,
-            has_failed_to_save: false,
+            is_failing: false,
         };
         let thread =
             peermon_platform::thread::spawn("history", move || owner.serve(&queue, receiver));
@@ -420,7 +420,8 @@ struct StoreThread {
     restart_at: Option<Instant>,
     /// Whether a merge or a check is unfinished.
     needs_maintenance: bool,
-    has_failed_to_save: bool,
+    /// Whether the disk has failed since the last successful save.
+    is_failing: bool,
 }
 
 impl StoreThread {
@@ -492,7 +493,7 @@ impl StoreThread {
     fn refusal(&self) -> Option<&'static str> {
         match &self.store {
             None => Some("is not open"),
-            Some(_) if self.has_failed_to_save => Some("cannot write to its disk"),
+            Some(_) if self.is_failing => Some("cannot write to its disk"),
             Some(store) => store.is_head_full().then_some("has no free memory"),
         }
     }
@@ -594,10 +595,7 @@ impl StoreThread {
         self.check_clock(time);
         self.follow_file_system();
         let saved = self.with_store(|store| store.save_log(time));
-        if std::mem::replace(&mut self.has_failed_to_save, saved.is_err()) != saved.is_err() {
-            let notice = saved.is_err().then(Vec::new);
-            self.cx.host.advertise(Extension::STORE_FULL, notice);
-        }
+        self.set_failing(saved.is_err());
         // Maintenance may free the space that a failed save needs.
         if self.maintain().is_ok() && saved.is_ok() {
             self.cx.set_problem("history", None);
@@ -655,7 +653,17 @@ impl StoreThread {
         )))
     }
 
+    fn set_failing(&mut self, is_failing: bool) {
+        if std::mem::replace(&mut self.is_failing, is_failing) != is_failing {
+            let notice = is_failing.then(Vec::new);
+            self.cx.host.advertise(Extension::STORE_FULL, notice);
+        }
+    }
+
     fn handle_failure(&mut self, error: &storage::Error) {
+        if matches!(error, storage::Error::Io(_)) {
+            self.set_failing(true);
+        }
         let advice = match (error, &mut self.store) {
             (storage::Error::Damaged, Some(store)) => {
                 store.remove_damaged(seconds(now()));
