@@ -491,9 +491,11 @@ impl StoreThread {
 
     /// Says why further samples could be lost.
     fn refusal(&self) -> Option<&'static str> {
+        // Holders store what the disk does not, and a refusal would keep the samples from the alert rules.
+        let has_holders = self.signals.has_holders.load(Ordering::Relaxed);
         match &self.store {
             None => Some("is not open"),
-            Some(_) if self.is_failing => Some("cannot write to its disk"),
+            Some(_) if self.is_failing && !has_holders => Some("cannot write to its disk"),
             Some(store) => store.is_head_full().then_some("has no free memory"),
         }
     }
