@@ -485,10 +485,9 @@ impl<'a, 'b> Execution<'a, 'b> {
                 self.job.record.set_started(node);
                 if let Some(file) = file {
                     self.printer.say_output_file(node, &file, output)?;
-                } else if self.printer.streams().has_terminal() {
-                    self.terminal = RawTerminal::enter();
                 }
             }
+            (Event::Terminal(terminal), _) => self.terminal = Some(terminal),
             (Event::Line { is_stderr, line }, _) => {
                 self.printer.line(node, is_stderr, &line, output)?;
             }

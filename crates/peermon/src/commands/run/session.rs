@@ -1,5 +1,6 @@
 //! What the ssh of one node tells `peermon run`, with a supervisor or without.
 
+use super::terminal::RawTerminal;
 use peermon_jobs::api::{JobOutcome, Setback, SetbackCause};
 use rustix::process::getpgrp;
 use std::io::{self, IsTerminal};
@@ -45,6 +46,8 @@ pub(super) enum Event {
     Ready,
     /// The command has started. A detached one writes to this file.
     Started(Option<String>),
+    /// The command has this process's terminal, until the receiver drops it.
+    Terminal(RawTerminal),
     Line {
         is_stderr: bool,
         line: Vec<u8>,

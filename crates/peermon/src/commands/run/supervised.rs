@@ -2,6 +2,7 @@
 
 use super::login::{Login, LoginError, Route, Stopper};
 use super::session::{End, Event, Events, Lines, Obstacle, Streams};
+use super::terminal::RawTerminal;
 use crate::Failure;
 use peermon_jobs::api::{JobOutcome, SetbackCause};
 use peermon_supervisor::client::{
@@ -116,6 +117,11 @@ impl Conversation {
                 }
                 Notice::Started { output: None } => {
                     self.events.send(Event::Started(None));
+                    // This precedes the first output and input, which the terminal would translate again.
+                    let terminal = self.streams.has_terminal().then(RawTerminal::enter);
+                    if let Some(terminal) = terminal.flatten() {
+                        self.events.send(Event::Terminal(terminal));
+                    }
                     self.pass_input(acknowledgements.take()?);
                 }
                 Notice::Output(stream, bytes) => {

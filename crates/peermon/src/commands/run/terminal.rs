@@ -5,6 +5,7 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetat
 use std::io::stdin;
 
 /// While it exists, the terminal passes every key on, such as Ctrl-C.
+#[derive(Debug)]
 pub(super) struct RawTerminal {
     original: Termios,
     size: TerminalSize,
