@@ -187,25 +187,25 @@ fn irate_of_a_removed_target_keeps_its_last_value() -> Result<()> {
 }
 
 #[test]
-#[ignore = "system: slow simulation"]
+#[ignore = "release/simulation: takes several minutes"]
 fn old_copy_raises_no_alert_of_a_join() -> Result<()> {
     run(&["scenarios/join-with-old-copy.toml"]).map(drop)
 }
 
 #[test]
-#[ignore = "system: slow simulation"]
+#[ignore = "release/simulation: takes several minutes"]
 fn old_copy_raises_no_alert_of_a_sum() -> Result<()> {
     run(&["scenarios/sum-with-old-copy.toml"]).map(drop)
 }
 
 #[test]
-#[ignore = "system: slow simulation"]
+#[ignore = "release/simulation: takes several minutes"]
 fn join_notices_a_recovery_that_a_partition_hid() -> Result<()> {
     run(&["scenarios/join-recovers-during-partition.toml"]).map(drop)
 }
 
 #[test]
-#[ignore = "system: slow simulation"]
+#[ignore = "release/simulation: takes several minutes"]
 fn minority_waits_for_the_first_poll_of_each_target() -> Result<()> {
     run(&[
         "scenarios/slow-exporter.toml",
