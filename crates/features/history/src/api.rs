@@ -140,7 +140,7 @@ pub struct SqlResponse {
     pub columns: Vec<String>,
     /// One value per column in each row. Infinities are the strings `+Inf` and `-Inf`.
     pub rows: Vec<Vec<serde_json::Value>>,
-    /// Whether `events` held only the newest events.
+    /// Always false. A statement that needs more events than one read holds fails.
     pub events_truncated: bool,
     /// The nodes that did not answer.
     pub unanswered: Vec<UnansweredNode>,

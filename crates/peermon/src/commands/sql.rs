@@ -59,9 +59,6 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         print_table(&response, output)?;
     }
 
-    if response.events_truncated {
-        output.hint("warning: only the newest events were loaded; narrow them with --nodes")?;
-    }
     for warning in &response.warnings {
         output.hint(&format!("warning: {}", sanitise(warning)))?;
     }

@@ -2,14 +2,17 @@
 //!
 //! Each statement runs in its own temporary database, so it cannot reach or lock a store's file.
 
+mod events;
 mod limiter;
 mod samples;
+mod scan;
 mod trim;
 
+pub use events::{EventScan, EventSource, Events};
 pub use samples::{Scan, SeriesIter, Source};
 
 use limiter::{FILE_BYTES_MAX, FILE_SYSTEM, HEAP_BYTES_MAX, Limiter, infallibly};
-use peermon_api::{JournalEvent, NodeView};
+use peermon_api::NodeView;
 use peermon_model::Float;
 use peermon_platform::clock::instant;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
@@ -64,7 +67,7 @@ pub struct Tables {
     /// The rows of `nodes`.
     pub nodes: Vec<NodeView>,
     /// The rows of `events`.
-    pub events: Vec<JournalEvent>,
+    pub events: Events,
 }
 
 /// The result of a statement.
@@ -103,7 +106,7 @@ pub enum SqlError {
     /// Other code in this process initialised SQLite, so the limits cannot be installed.
     #[error("SQL is unavailable because its limits cannot be enforced; report this as a bug")]
     Unlimited,
-    /// The statement is invalid, or its samples could not be read.
+    /// The statement is invalid, or its data could not be read.
     #[error("{0}; `peermon sql --help` lists the tables")]
     Failed(rusqlite::Error),
 }
@@ -160,8 +163,7 @@ fn load(tables: Tables) -> rusqlite::Result<Connection> {
     db.execute_batch(
         "PRAGMA case_sensitive_like = ON;
          PRAGMA journal_mode = OFF;
-         CREATE TABLE nodes (name TEXT, id TEXT, zone TEXT, state TEXT, facts TEXT, vitals TEXT);
-         CREATE TABLE events (time REAL, node TEXT, kind TEXT, message TEXT, data TEXT)",
+         CREATE TABLE nodes (name TEXT, id TEXT, zone TEXT, state TEXT, facts TEXT, vitals TEXT)",
     )?;
 
     for node in tables.nodes {
@@ -177,15 +179,10 @@ fn load(tables: Tables) -> rusqlite::Result<Connection> {
                 vitals
             ])?;
     }
-    for event in tables.events {
-        let time = event.time.as_seconds();
-        let data = event.data.to_string();
-        db.prepare_cached("INSERT INTO events VALUES (?, ?, ?, ?, ?)")?
-            .execute(params![time, event.node, event.kind, event.message, data])?;
-    }
+    events::register(&db, tables.events)?;
 
     // The first use of a virtual table declares its schema, which the authoriser would refuse.
-    db.prepare("SELECT 1 FROM samples, json_each('[]'), json_tree('[]')")?;
+    db.prepare("SELECT 1 FROM samples, events, json_each('[]'), json_tree('[]')")?;
     Ok(db)
 }
 

@@ -6,6 +6,7 @@
 )]
 
 use super::limiter::infallibly;
+use super::scan::{failure, narrow_time, row_id, time_condition};
 use crate::SeriesData;
 use peermon_model::{Selector, Series, Timestamp, float, names};
 use rusqlite::types::Value;
@@ -19,7 +20,6 @@ use std::ffi::{CStr, c_int};
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
 
 const SCHEMA: &CStr =
     c"CREATE TABLE x (time REAL, node TEXT, metric TEXT, labels TEXT, value REAL, count INTEGER)";
@@ -92,15 +92,7 @@ unsafe impl VTab for Table {
         let mut conditions = Vec::new();
         for (index, constraint) in info.constraints().enumerate() {
             let name = match (constraint.column(), constraint.operator()) {
-                (TIME, Operator::SQLITE_INDEX_CONSTRAINT_EQ) => "at",
-                (
-                    TIME,
-                    Operator::SQLITE_INDEX_CONSTRAINT_GT | Operator::SQLITE_INDEX_CONSTRAINT_GE,
-                ) => "from",
-                (
-                    TIME,
-                    Operator::SQLITE_INDEX_CONSTRAINT_LT | Operator::SQLITE_INDEX_CONSTRAINT_LE,
-                ) => "to",
+                (TIME, operator) if let Some(name) = time_condition(&operator) => name,
                 (NODE, Operator::SQLITE_INDEX_CONSTRAINT_EQ) => "node",
                 (METRIC, Operator::SQLITE_INDEX_CONSTRAINT_EQ) => NAME_CONDITION,
                 (METRIC, Operator::SQLITE_INDEX_CONSTRAINT_GLOB) => "glob",
@@ -148,14 +140,12 @@ unsafe impl VTab for Table {
 impl Scan {
     fn narrow(&mut self, condition: &str, value: Value) {
         match (condition, value) {
-            (_, Value::Integer(time)) => self.narrow_time(condition, time as f64),
-            (_, Value::Real(time)) => self.narrow_time(condition, time),
             ("node", Value::Text(node)) => self.node = Some(node),
             ("glob", Value::Text(pattern)) if !pattern.contains('[') => {
                 self.narrow_name(&pattern, "._-:");
             }
             ("like", Value::Text(pattern)) => self.narrow_name(&pattern, ".-:"),
-            _ => {}
+            (_, value) => narrow_time(&mut self.range, condition, &value),
         }
     }
 
@@ -164,16 +154,6 @@ impl Scan {
         let glob = pattern.replace(|c: char| !c.is_alphanumeric() && !literals.contains(c), "*");
         if let Ok(selector) = glob.parse() {
             self.selector = selector;
-        }
-    }
-
-    fn narrow_time(&mut self, condition: &str, seconds: f64) {
-        let time = Timestamp::from_seconds(seconds);
-        if matches!(condition, "from" | "at") {
-            self.range.start = self.range.start.max(time);
-        }
-        if matches!(condition, "to" | "at") {
-            self.range.end = self.range.end.min(time + Duration::from_micros(1));
         }
     }
 }
@@ -297,15 +277,8 @@ unsafe impl VTabCursor for Cursor {
         }
     }
 
-    /// Identifies a row across scans, which SQLite relies on to evaluate `OR` as several scans.
     fn rowid(&self) -> Result<i64> {
-        use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-
         let (series, Sample { time, .. }) = self.current()?;
-        Ok(BuildHasherDefault::<DefaultHasher>::new().hash_one((&series.key, time)) as i64)
+        Ok(row_id((&series.key, time)))
     }
-}
-
-fn failure(error: &peermon_api::Error) -> Error {
-    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(error.to_string()))
 }

@@ -1,7 +1,10 @@
 use crate::{event, series};
+use peermon_api::history::StoredEvents;
 use peermon_model::{Kind, Timestamp, float};
 use peermon_storage::SeriesData;
-use peermon_storage::sql::{Deadline, Reserve, Scan, SeriesIter, SqlError, Tables, execute};
+use peermon_storage::sql::{
+    Deadline, EventScan, Events, Reserve, Scan, SeriesIter, SqlError, Tables, execute,
+};
 use peermon_timeseries::Bucket;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -60,11 +63,20 @@ fn run(sql: &str, timeout: Duration) -> Result<Value, SqlError> {
 }
 
 fn run_with(sql: &str, timeout: Duration, reserve: &Reserve) -> Result<Value, SqlError> {
+    let events = vec![event(4, "member.down", json!({ "a": 1 }))];
+    run_on(sql, timeout, reserve, Events::All(events))
+}
+
+fn run_on(
+    sql: &str,
+    timeout: Duration,
+    reserve: &Reserve,
+    events: Events,
+) -> Result<Value, SqlError> {
     let deadline = Deadline {
         time: peermon_platform::clock::instant() + timeout,
         is_cancelled: Arc::new(|| false),
     };
-    let events = vec![event(4, "member.down", json!({ "a": 1 }))];
     let tables = Tables {
         samples: Arc::new(source),
         nodes: Vec::new(),
@@ -248,5 +260,46 @@ fn refused_memory_is_an_error_wherever_it_is_needed() {
             Ok(_) => return assert!(granted > 2),
             Err(error) => assert!(matches!(error, SqlError::Refused(_)), "{error}"),
         }
+    }
+}
+
+#[test]
+fn statement_on_too_many_events_is_right_or_fails() {
+    let kind = |time| if time % 25 == 0 { "rare" } else { "common" };
+    let all = Vec::from_iter((0..100).map(|time| event(time, kind(time), json!({}))));
+    let stored = all.clone();
+    let newest_ten = Arc::new(move |scan: EventScan| {
+        let mut events = stored.clone();
+        events.retain(|one| scan.range.contains(&one.time) && one.kind.starts_with(&scan.kind));
+        let excess = events.drain(..events.len().saturating_sub(10)).count();
+        Ok(StoredEvents {
+            events,
+            truncated: excess > 0,
+            unanswered: Vec::new(),
+        })
+    });
+    let unlimited: Reserve = Arc::new(|_| Ok(()));
+    let run = |sql, events| run_on(sql, Duration::from_mins(1), &unlimited, events);
+
+    for sql in [
+        "SELECT * FROM events WHERE kind = 'rare'",
+        "SELECT time FROM events WHERE time BETWEEN 20 AND 25",
+        "SELECT count(*) FROM events WHERE time < 3 OR kind = 'rare'",
+        "SELECT time FROM events ORDER BY time DESC LIMIT 5",
+        "SELECT time FROM events WHERE kind IN ('rare', 'common') AND time BETWEEN 72 AND 76 ORDER BY time DESC LIMIT 3",
+        "SELECT count(*) FROM events a JOIN events b ON b.time = a.time + 1 WHERE a.kind = 'rare'",
+    ] {
+        let expected = run(sql, Events::All(all.clone())).expect(sql);
+        let result = run(sql, Events::Many(newest_ten.clone()));
+        assert_eq!(result.expect(sql), expected, "{sql}");
+    }
+    for sql in [
+        "SELECT count(*) FROM events",
+        "SELECT min(time) FROM events WHERE kind = 'common'",
+        "SELECT time FROM events LIMIT 1",
+        "SELECT time FROM events ORDER BY time DESC LIMIT 11",
+    ] {
+        let error = run(sql, Events::Many(newest_ten.clone())).expect_err(sql);
+        assert!(error.to_string().contains("too many events"), "{error}");
     }
 }

@@ -11,13 +11,15 @@ use crate::reading::types::window::{SECONDS_MAX, Window};
 use crate::store::worker::READ_TIMEOUT;
 use crate::timestamp;
 use parking_lot::Mutex;
-use peermon_api::history::{HistoryGap, StoredEvents, StoredEventsQuery, UnansweredNode};
+use peermon_api::history::{
+    HistoryGap, JOB_EVENTS, StoredEvents, StoredEventsQuery, UnansweredNode,
+};
 use peermon_api::select::SELECTORS_MAX;
 use peermon_api::{Caller, Error, NodesQuery, list_nodes};
 use peermon_model::{Selector, Timestamp};
 use peermon_runtime::Slots;
 use peermon_storage::SeriesData;
-use peermon_storage::sql::{self, Deadline, SeriesIter, SqlError, Tables};
+use peermon_storage::sql::{self, Deadline, EventScan, Events, SeriesIter, SqlError, Tables};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -77,12 +79,7 @@ impl Engine {
         // Reading events involves every node, so skip it for statements that cannot need them.
         let mut stored = StoredEvents::default();
         if query.sql.to_lowercase().contains("events") {
-            let request = StoredEventsQuery {
-                from: Some(Timestamp(0)),
-                limit: Some(EVENTS_MAX),
-                ..StoredEventsQuery::default()
-            };
-            stored = events::read(&scope, request).await?;
+            stored = events::read(&scope, all_events()).await?;
         }
 
         let memory = Mutex::new(scope.reservation());
@@ -106,10 +103,17 @@ impl Engine {
         reader.record(stored.unanswered);
         let source = Arc::clone(&reader);
         let samples: sql::Source = Arc::new(move |scan| Ok(source.scan(scan)));
+        let events = if stored.truncated {
+            drop(stored.events);
+            let source = Arc::clone(&reader);
+            Events::Many(Arc::new(move |scan| source.events(scan)))
+        } else {
+            Events::All(stored.events)
+        };
         let tables = Tables {
             samples,
             nodes,
-            events: stored.events,
+            events,
         };
 
         // The runtime's blocking threads have too little stack for deeply nested statements.
@@ -142,14 +146,22 @@ impl Engine {
         Ok(SqlResponse {
             columns: result.columns,
             rows: result.rows,
-            events_truncated: stored.truncated,
+            events_truncated: false,
             unanswered: unanswered.into_values().collect(),
             warnings,
         })
     }
 }
 
-/// Reads samples on behalf of one statement's thread.
+fn all_events() -> StoredEventsQuery {
+    StoredEventsQuery {
+        from: Some(Timestamp(0)),
+        limit: Some(EVENTS_MAX),
+        ..StoredEventsQuery::default()
+    }
+}
+
+/// Reads samples and events on behalf of one statement's thread.
 struct Reader {
     scope: Scope,
     runtime: Handle,
@@ -189,6 +201,36 @@ impl Reader {
         }
     }
 
+    fn events(&self, scan: EventScan) -> Result<StoredEvents, Error> {
+        let range = scan.range.start..scan.range.end.min(timestamp(SECONDS_MAX));
+        // The table has no summaries of jobs, which a read by kind would return.
+        let has_summaries = scan.kind.starts_with(JOB_EVENTS);
+        if range.is_empty() || has_summaries {
+            return Ok(StoredEvents::default());
+        }
+        let request = StoredEventsQuery {
+            kind: scan.kind,
+            from: Some(range.start),
+            to: Some(range.end),
+            ..all_events()
+        };
+        let mut stored = self.wait_for(events::read(&self.scope, request))?;
+        self.record(std::mem::take(&mut stored.unanswered));
+        Ok(stored)
+    }
+
+    /// Blocks the statement's thread until a read ends, or the statement must.
+    fn wait_for<T>(&self, read: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let read = async { timeout_at(self.deadline, read).await };
+        let _runtime = self.runtime.enter();
+        match peermon_platform::thread::block_on(self.cancelled.run_until_cancelled(read)) {
+            Some(Ok(result)) => result,
+            Some(Err(_)) | None => Err(Error::Unavailable(
+                "reading the history was interrupted".into(),
+            )),
+        }
+    }
+
     fn note_scan(&self, selector: &Selector, range: &Range<Timestamp>) {
         let mut scanned = self.scanned.lock();
         let Scanned { selectors, times } = scanned.get_or_insert_with(|| Scanned {
@@ -224,23 +266,18 @@ impl Iterator for Parts {
 
     fn next(&mut self) -> Option<Self::Item> {
         let reader = &self.reader;
-        let next = async { timeout_at(reader.deadline, self.scan.next()).await };
-        let _runtime = reader.runtime.enter();
-        match peermon_platform::thread::block_on(reader.cancelled.run_until_cancelled(next)) {
-            Some(Ok(Ok(Some(part)))) => Some(Ok(SeriesData {
+        match reader.wait_for(self.scan.next()) {
+            Ok(Some(part)) => Some(Ok(SeriesData {
                 buckets: part.buckets().map(|(_, bucket)| bucket).collect(),
                 series: part.series,
             })),
-            Some(Ok(Ok(None))) => {
+            Ok(None) => {
                 reader.record(std::mem::take(&mut self.scan.unanswered));
                 let mut gap = reader.gap.lock();
                 *gap = HistoryGap::either(*gap, self.scan.gap);
                 None
             }
-            Some(Ok(Err(error))) => Some(Err(error)),
-            Some(Err(_)) | None => Some(Err(Error::Unavailable(
-                "reading samples was interrupted".into(),
-            ))),
+            Err(error) => Some(Err(error)),
         }
     }
 }
