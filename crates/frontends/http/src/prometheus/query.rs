@@ -48,8 +48,14 @@ async fn evaluate(request: &Request, times: Evaluate) -> Answer {
     let limit = request.parameters.limit()?;
     let limit = limit.map_or(usize::MAX, |limit| limit as usize);
     let lookback = request.parameters.duration("lookback_delta")?;
-    let ignores_lookback = lookback.is_some_and(|given| given.as_millis() != LOOKBACK as u128);
-    if limit == usize::MAX && !ignores_lookback {
+    if lookback.is_some_and(|given| !given.is_zero() && given.as_millis() != LOOKBACK as u128) {
+        let message = format!(
+            "`lookback_delta` must be {}; for another period, use last_over_time",
+            format_duration(LOOKBACK)
+        );
+        return Err(Error::BadRequest(message).into());
+    }
+    if limit == usize::MAX {
         // Decoding and encoding a result again would take longer than evaluating it.
         return request.send(&EvaluateAsPrometheus(call)).await;
     }
@@ -60,12 +66,6 @@ async fn evaluate(request: &Request, times: Evaluate) -> Answer {
             // Grafana recognises this text.
             let warning = "results truncated due to limit";
             evaluation.warnings.push(warning.into());
-        }
-        if ignores_lookback {
-            evaluation.warnings.push(format!(
-                "`lookback_delta` was ignored, because it is always {}; use last_over_time",
-                format_duration(LOOKBACK)
-            ));
         }
         encode(&evaluation, None).expect("there is no limit on memory")
     });

@@ -233,6 +233,7 @@ fn errors_have_the_types_and_status_codes_of_prometheus() {
     let api = Api::start(None);
     for (path, status, error_type) in [
         ("query", 400, "bad_data"),
+        ("query?query=a&lookback_delta=1m", 400, "bad_data"),
         ("query?query=syntax", 400, "bad_data"),
         ("query?query=a&time=NaN", 400, "bad_data"),
         ("query_range?query=a&start=1&end=2", 400, "bad_data"),

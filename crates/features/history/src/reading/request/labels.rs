@@ -80,6 +80,7 @@ pub(super) async fn serve(
 ) -> Result<LabelList, Error> {
     let mut scope = queries.begin(&caller, None, HistorySource::Auto).await?;
     scope.probes = Some(Probes::new(HOLDER_PROBE_TIMEOUT));
+    let asked = request.limit;
     let mut request = blocking(move || ListNode::new(request)).await??;
     let table = &scope.table;
     let choice = Choice::new(&scope, &request.selectors, request.from);
@@ -125,6 +126,12 @@ pub(super) async fn serve(
         add_archived(&scope, &request, &mut entries, &mut missing).await?;
     }
     missing.sort_by(|a, b| a.node.cmp(&b.node));
+    // A list is cut only where the caller has asked for it.
+    if entries.all.len() > entries.limit && asked != Some(entries.limit as u32) {
+        return Err(Error::BadRequest(format!(
+            "the list has more than {ENTRIES_MAX} entries; use a narrower selector, or set `limit`"
+        )));
+    }
     blocking(move || entries.into_list(&missing)).await
 }
 
