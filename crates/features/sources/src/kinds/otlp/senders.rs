@@ -2,7 +2,7 @@
 
 use peermon_model::{Labels, Timestamp};
 use serde::Serialize;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 /// The label that tells apart resources with the same job and instance.
@@ -36,6 +36,8 @@ pub(super) struct Senders {
     instances: HashMap<Digest, Instance>,
     /// The time of the first point of each resource and scope, on the sender's clock.
     scopes: HashMap<Digest, Timestamp>,
+    /// The latest requests with deltas, oldest first, and the same as a set.
+    requests: (VecDeque<Digest>, HashSet<Digest>),
 }
 
 #[derive(Default)]
@@ -87,6 +89,21 @@ impl Senders {
         self.scopes.remove(&scope);
     }
 
+    /// Returns whether a request with deltas has already been received. A sender that has missed the answer sends the
+    /// same bytes again, possibly after later requests.
+    pub(super) fn is_repetition(&mut self, body: &[u8]) -> bool {
+        let (order, known) = &mut self.requests;
+        let request = digest_bytes(body);
+        if !known.insert(request) {
+            return true;
+        }
+        order.push_back(request);
+        if order.len() > ENTRIES_MAX {
+            known.remove(&order.pop_front().expect("it is not empty"));
+        }
+        false
+    }
+
     fn is_shared(&mut self, id: Digest, host: Digest, resource: Digest) -> bool {
         make_room(&mut self.instances);
         let instance = self.instances.entry(id).or_default();
@@ -103,8 +120,11 @@ impl Senders {
 }
 
 pub(super) fn digest(value: &impl Serialize) -> Digest {
-    let json = serde_json::to_vec(value).expect("text and numbers");
-    let hash = ring::digest::digest(&ring::digest::SHA256, &json);
+    digest_bytes(&serde_json::to_vec(value).expect("text and numbers"))
+}
+
+fn digest_bytes(bytes: &[u8]) -> Digest {
+    let hash = ring::digest::digest(&ring::digest::SHA256, bytes);
     Digest::from_be_bytes(*hash.as_ref().first_chunk().expect("32 bytes"))
 }
 

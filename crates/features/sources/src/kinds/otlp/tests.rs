@@ -107,7 +107,7 @@ fn buckets_of_an_exponential_histogram_are_refused() {
 
 #[test]
 fn delta_that_is_sent_again_counts_once() {
-    let test = send([1, 1, 2, 2, 3].map(|second: u64| {
+    let test = send([1, 1, 2, 2, 3, 1, 2].map(|second: u64| {
         let [start, end] = [second, second + 1].map(|time| time * 1_000_000_000);
         let point = json!({"asInt": 5, "startTimeUnixNano": start, "timeUnixNano": end});
         let sum = json!({"isMonotonic": true, "aggregationTemporality": 1, "dataPoints": [point]});

@@ -37,6 +37,8 @@ pub(super) fn read_request(
         env,
         senders,
         encoding,
+        body,
+        is_repetition: None,
         arrival: peermon_runtime::now(),
         rejected: None,
     };
@@ -51,6 +53,9 @@ struct Reader<'a> {
     env: &'a Env,
     senders: &'a mut Senders,
     encoding: Encoding,
+    body: &'a [u8],
+    /// Whether the request has been received before. It is looked up at the first delta.
+    is_repetition: Option<bool>,
     arrival: Timestamp,
     rejected: Option<Rejected>,
 }
@@ -172,6 +177,10 @@ impl Reader<'_> {
                 let update = if point.flags & NO_RECORDED_VALUE != 0 {
                     Update::End
                 } else if data.aggregation_temporality == DELTA {
+                    // Without a start, two equal deltas can be two events.
+                    if period.start.is_some() && self.is_repetition() {
+                        continue;
+                    }
                     Update::Delta(period)
                 } else {
                     let is_sender_known = self.senders.has_exported(origin.scope, period.end);
@@ -190,6 +199,12 @@ impl Reader<'_> {
             }
         }
         Ok(())
+    }
+
+    fn is_repetition(&mut self) -> bool {
+        *self
+            .is_repetition
+            .get_or_insert_with(|| self.senders.is_repetition(self.body))
     }
 
     fn reject(&mut self, refusal: &Refusal) {
