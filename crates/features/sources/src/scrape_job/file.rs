@@ -115,6 +115,11 @@ impl PrometheusFile {
                 .expect("decoding reports its failure")
         };
         let global: Global = fields.section("global").ok_or_else(failed)?;
+        document
+            .root()
+            .fields()
+            .take("global")
+            .inspect(check_durations);
         let alerting_node = document.root().fields().take("alerting");
         let alerting: Alerting = fields.section("alerting").ok_or_else(failed)?;
         for server in alerting_node
@@ -166,7 +171,7 @@ impl PrometheusFile {
         additions: &Additions,
     ) -> Vec<Problem> {
         for node in fields.items("scrape_configs") {
-            let job = node.flawless(|| node.decode());
+            let job = node.flawless(|| node.decode().inspect(|_| check_durations(&node)));
             let source =
                 job.map(|job| convert(job, &self.global, paths, additions, &mut self.notes));
             match source.and_then(|source| node.check(source)) {
@@ -319,4 +324,14 @@ fn import_files(
         discovery.set_http(import(discovery.http())?);
     }
     Ok(reads_files)
+}
+
+/// Refuses what a [`Period`] accepts, but Prometheus does not, such as `1.5m`.
+fn check_durations(section: &Node<'_>) {
+    for name in ["scrape_interval", "scrape_timeout", "evaluation_interval"] {
+        let node = section.fields().take(name);
+        if let Some((text, node)) = node.and_then(|node| Some((node.text()?, node))) {
+            node.check(peermon_promql::notation::duration(&text));
+        }
+    }
 }

@@ -176,6 +176,10 @@ fn mistake_in_a_file_has_its_line_and_field() {
             "4: scrape_configs[1].scrape_interval: ",
         ),
         (
+            "scrape_interval: 1.5m",
+            "4: scrape_configs[1].scrape_interval: ",
+        ),
+        (
             "scrape_timeout: 2m",
             "3: scrape_configs[1]: scrape_timeout is longer",
         ),
