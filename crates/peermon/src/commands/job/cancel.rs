@@ -73,10 +73,10 @@ struct Report {
 }
 
 pub(super) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut jobs = match (args.all, &args.nodes) {
+    let (mut jobs, excess) = match (args.all, &args.nodes) {
         (true, _) => select::own_active(client, output)?,
-        (false, Some(_)) => select::find(client, &args.ids)?.jobs,
-        (false, None) => select::require(client, &args.ids)?,
+        (false, Some(_)) => (select::find(client, &args.ids)?.jobs, None),
+        (false, None) => (select::require(client, &args.ids)?, None),
     };
     let ids = jobs.iter().map(|job| &job.id).chain(&args.ids);
     let report = |id: &String| Report {
@@ -104,7 +104,8 @@ pub(super) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         doubtful.iter().for_each(|job| canceller.record(job));
         canceller.await_ends(&mut jobs, RECORD_TIME, |_, _| Ok(()))?;
     }
-    canceller.conclude(&jobs, output)
+    canceller.conclude(&jobs, output)?;
+    excess.map_or(Ok(()), Err)
 }
 
 struct Canceller<'a> {

@@ -33,11 +33,12 @@ pub(super) fn own_name(api: &dyn Connection) -> Result<String, Error> {
     Ok(api.call(&WhoAmI {})?.identity)
 }
 
-/// Returns the caller's running, waiting and unknown jobs of `peermon run`.
+/// Returns the caller's running, waiting and unknown jobs of `peermon run`. If the list does not hold them all, it also
+/// returns the failure with which a command must end after it has handled these.
 pub(super) fn own_active(
     api: &dyn Connection,
     output: &mut Output<'_>,
-) -> Result<Vec<JobTotals>, Failure> {
+) -> Result<(Vec<JobTotals>, Option<Failure>), Failure> {
     let nodes = api.call(&NodesQuery {
         all: true,
         ..NodesQuery::default()
@@ -58,11 +59,10 @@ pub(super) fn own_active(
         ..ListJobs::default()
     })?;
     warn_unanswered(&list.unanswered, output)?;
-    if list.jobs.len() == LIMIT_MAX as usize {
-        output.hint("warning: you have too many jobs for one list; repeat this command.")?;
-    }
+    let excess = (list.truncated && list.jobs.len() == LIMIT_MAX as usize)
+        .then(|| Failure::new("you have too many jobs for one list; repeat this command"));
     list.jobs.retain(|job| job.launch.is_some());
-    Ok(list.jobs)
+    Ok((list.jobs, excess))
 }
 
 /// Returns the jobs with these IDs, however old they are.

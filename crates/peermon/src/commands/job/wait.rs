@@ -34,9 +34,9 @@ pub(super) fn run(
     api: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let mut jobs = match args.ids.as_slice() {
+    let (mut jobs, excess) = match args.ids.as_slice() {
         [] => select::own_active(api, output)?,
-        _ => Vec::new(),
+        _ => (Vec::new(), None),
     };
     let mut unrecorded = look_up(api, &args.ids, &mut jobs)?;
     let mut progress = Progress::new(!args.json);
@@ -76,7 +76,8 @@ pub(super) fn run(
     if args.json {
         output.json(&jobs)?;
     }
-    conclude(&jobs)
+    conclude(&jobs)?;
+    excess.map_or(Ok(()), Err)
 }
 
 /// Adds the jobs with these IDs to `jobs`. Returns those that only a silent node may know.
