@@ -1,7 +1,14 @@
 // Queries, control requests and subscriptions to any endpoint below /api/v1/.
 
-import { useEffect, useRef, useState } from "preact/hooks";
-import { ApiError, compareClocks, errorMessage, readEvents, toApiError } from "./client";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import {
+  ApiError,
+  compareClocks,
+  daemonTime,
+  errorMessage,
+  readEvents,
+  toApiError,
+} from "./client";
 import { adminKey, authorization, requestSignIn, setToken, token } from "./session";
 import type { Get, Post, Stream } from "./types";
 
@@ -64,42 +71,72 @@ export async function subscribe<P extends keyof Stream>(
 
 /**
  * Runs a query when its arguments change, and every `intervalMs` while the page is visible. A null
- * path disables it. If a repetition fails, `data` keeps the last response. If the daemon is
- * unreachable, the query is repeated until it answers.
+ * path disables it. `delayMs` waits for the arguments to settle, while the user types.
+ *
+ * `data` is always an answer to the present arguments. If a repetition fails, it keeps the last
+ * one, and `outdatedSince` is the time of that in Unix seconds, which `Status` shows. If the daemon
+ * is unreachable, the query is repeated until it answers.
  */
 export function useQuery<P extends keyof Get>(
   path: P | null,
   params: Params = {},
   intervalMs?: number,
+  { delayMs = 0 } = {},
 ) {
-  const key = JSON.stringify([path, params]);
-  const [state, setState] = useState<{ key: string; data?: Get[P]; error?: string }>();
+  // The identity differs from that of an earlier question with the same arguments.
+  const question = useMemo(() => ({}), [JSON.stringify([path, params])]);
+  const [state, setState] = useState<Answer<Get[P]>>();
   const [reloads, setReloads] = useState(0);
+  const reload = () => setReloads((count) => count + 1);
 
   useEffect(() => {
     if (path === null) return;
+    let isSettled = delayMs === 0;
     let first = true;
     return repeat(async (signal) => {
+      if (!isSettled) {
+        isSettled = true;
+        return delayMs;
+      }
       if (document.hidden && !first) return intervalMs;
       first = false;
       try {
-        setState({ key, data: await query(path, params, signal) });
+        const data = await query(path, params, signal);
+        if (!signal.aborted) setState({ question, data, time: daemonTime() });
       } catch (e) {
         if (signal.aborted) return undefined;
-        setState((old) => ({ ...(old?.key === key ? old : { key }), error: errorMessage(e) }));
+        const error = errorMessage(e);
+        setState((old) => ({ ...(old?.question === question && old), question, error }));
         if (e instanceof TypeError) return RECONNECT_DELAY_MS;
       }
       return intervalMs;
     });
-  }, [key, intervalMs, reloads, token.value, adminKey.value]);
+  }, [question, intervalMs, reloads, token.value, adminKey.value]);
 
-  const current = state?.key === key ? state : undefined;
+  // A hidden page has skipped its repetitions.
+  useEffect(() => {
+    if (!intervalMs) return;
+    const onVisibilityChange = () => document.hidden || reload();
+    document.addEventListener("visibilitychange", onVisibilityChange);
+    return () => document.removeEventListener("visibilitychange", onVisibilityChange);
+  }, [intervalMs]);
+
+  const current = state?.question === question ? state : undefined;
   return {
     data: current?.data,
     error: current?.error,
     loading: path !== null && !current,
-    reload: () => setReloads((count) => count + 1),
+    outdatedSince: current?.error ? current.time : undefined,
+    reload,
   };
+}
+
+interface Answer<T> {
+  question: object;
+  data?: T;
+  /** When `data` arrived, in Unix seconds. */
+  time?: number;
+  error?: string;
 }
 
 /** Holds a subscription, and reconnects after temporary failures. A null path disables it. */

@@ -125,12 +125,21 @@ export function Prose({ text }: { text: string }) {
   return <>{parts.map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part))}</>;
 }
 
-/** Says that a query has failed, or that its first response has not arrived. */
-export function Status({ loading, error }: { loading: boolean; error: string | undefined }) {
+/**
+ * Says that a query has failed, or that its first response has not arrived. With `outdatedSince`,
+ * the elements after it show an earlier response, and are drawn as out of date.
+ */
+export function Status(props: {
+  loading: boolean;
+  error: string | undefined;
+  outdatedSince?: number | undefined;
+}) {
+  const { loading, error, outdatedSince } = props;
   if (error)
     return (
-      <p class="severe">
+      <p class={outdatedSince ? "severe outdated" : "severe"}>
         Error: <Prose text={error} />
+        {outdatedSince && <span class="dim"> (last answer at {u.localTime(outdatedSince)})</span>}
       </p>
     );
   return loading ? <p class="dim">Loading…</p> : null;
