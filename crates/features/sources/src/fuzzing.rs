@@ -1,12 +1,12 @@
 //! Passes input to the parsers without another program, for the targets in `dev/fuzz`.
 
 use crate::api::{SourceDefinition, SourceTest};
-use crate::buffer::Jobs;
-use crate::env::Env;
-use crate::exposition;
+use crate::definition::scrape_job::validate;
+use crate::definition::spec::Origin;
 use crate::kinds::{apmon, batch, ganglia, http, ldap, nagios, otlp, statsd};
-use crate::scrape_job::validate;
-use crate::spec::Origin;
+use crate::polling::buffer::Jobs;
+use crate::polling::env::Env;
+use crate::polling::exposition;
 use std::sync::Arc;
 
 /// Separates the datagrams, requests or outputs of commands, for kinds that read several.
@@ -54,7 +54,7 @@ pub async fn read(definition: SourceDefinition, input: &[u8]) -> SourceTest {
 
 /// Returns whether `input` is a list of targets, as a file or HTTP discovery has it.
 pub fn is_target_list(input: &[u8]) -> bool {
-    crate::discovery::fuzz(input)
+    crate::placement::discovery::fuzz(input)
 }
 
 /// Returns a definition for each credential that any kind has, with `text` as its value.
@@ -68,7 +68,7 @@ pub fn with_each_credential(text: &str) -> Vec<serde_json::Value> {
         let target = match kind.name {
             "http" | "prometheus" => "http://127.0.0.1:9/",
             "ldap" => "ldap://127.0.0.1:9/",
-            _ if kind.mode == crate::spec::Mode::Poll => "127.0.0.1:9",
+            _ if kind.mode == crate::definition::spec::Mode::Poll => "127.0.0.1:9",
             _ => "",
         };
         let define = |path: &[String], value: Value| {
@@ -94,8 +94,10 @@ pub fn with_each_credential(text: &str) -> Vec<serde_json::Value> {
         let mut paths = vec![Vec::new()];
         while let Some(path) = paths.pop() {
             let definition = serde_json::from_value(define(&path, json!({"?": 0}))).ok();
-            let error = definition
-                .and_then(|one| crate::scrape_job::Job::new(one, crate::spec::Origin::File).err());
+            let error = definition.and_then(|one| {
+                crate::definition::scrape_job::Job::new(one, crate::definition::spec::Origin::File)
+                    .err()
+            });
             let error = error.map(|error| error.to_string()).unwrap_or_default();
             if error.contains("expected a credential")
                 && path.last().is_some_and(|last| last != "0")

@@ -13,7 +13,7 @@
 
 use crate::kinds::batch;
 use crate::kinds::batch::reservations::{LEASE_POLLS, Reserve};
-use crate::manager::Manager;
+use crate::placement::manager::Manager;
 use peermon_api::Error;
 use peermon_model::{Extension, NodeId};
 use peermon_runtime::Context;
@@ -134,9 +134,9 @@ async fn advertise(cx: Context, leases: watch::Sender<Leases>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::Env;
+    use crate::definition::spec::Origin;
     use crate::kinds::batch::reservations::Notifier;
-    use crate::spec::Origin;
+    use crate::polling::env::Env;
     use peermon_runtime::{Feature, testing::Cluster};
 
     const FEATURE: Feature = Feature {
@@ -200,7 +200,9 @@ mod tests {
         cluster.crash(1);
         let poll = async |index, objections: [(&str, Option<String>); 2]| {
             let definition = serde_json::from_str(r#"{"kind": "slurm"}"#).unwrap();
-            let spec = Arc::new(crate::scrape_job::validate(definition, Origin::File).unwrap());
+            let spec = Arc::new(
+                crate::definition::scrape_job::validate(definition, Origin::File).unwrap(),
+            );
             let mut notifier = Notifier::default();
             let env = Env::new(
                 spec,

@@ -1,55 +1,34 @@
 //! Metrics from devices, scripts, applications and other monitors.
 //!
-//! Each kind of source is one module in `kinds`. It implements `Source`, and reaches the rest of
-//! the daemon only through an `Env`. A definition is a `Job`, whose targets are listed or come from
-//! `discovery`. The `scheduler` gives each target that is placed on this node a `Runner`.
+//! - `definition` has what a user asks for: a `Job`, with one target or many.
+//! - `placement` decides which node polls each target.
+//! - `polling` reads one target.
+//! - `kinds` has one module for each kind of source. It implements `Source`, and reaches the rest of
+//!   the daemon only through an `Env`.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 // Some shared code is used only by SNMP.
 #![cfg_attr(not(feature = "snmp"), allow(dead_code))]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod advertised_names;
 pub mod api;
-mod balance;
-mod buffer;
-mod command;
-mod config;
-mod contact;
-mod discovery;
-mod edit;
-mod endings;
-mod env;
+mod definition;
 mod error;
-mod exposition;
-mod filter;
 pub mod fuzzing;
-mod hosts;
 mod kinds;
 mod leases;
-mod manager;
-mod option;
-mod permissions;
-mod protocol;
+mod placement;
+mod polling;
 mod query;
-mod removed;
-mod response;
-mod runner;
-mod sample;
-mod scheduler;
-mod scrape_config;
-mod scrape_job;
-mod source;
-mod spec;
-mod stopping;
-mod trial;
-mod web;
 
-pub use protocol::{PrometheusVersion, UnknownVersion};
-pub use scrape_job::file::{Additions, PrometheusFile};
-pub use trial::Trial;
+pub use definition::scrape_job::file::{Additions, PrometheusFile};
+pub use polling::protocol::{PrometheusVersion, UnknownVersion};
+pub use polling::trial::Trial;
 
+use definition::{config, edit, hosts, permissions};
 use peermon_runtime::{Context, Feature};
+use placement::{balance, manager, scheduler};
+use polling::buffer;
 
 /// The metrics that this feature publishes.
 pub static METRICS: &[&peermon_model::Metric] = &[

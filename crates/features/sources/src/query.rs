@@ -1,11 +1,11 @@
 //! The endpoints that list sources and targets.
 
 use crate::api::{ListSources, SourceList, SourceState, SourceView};
-use crate::buffer::Entry;
-use crate::manager::Manager;
-use crate::runner::Runner;
-use crate::scrape_job::placement::Cluster;
-use crate::scrape_job::{Job, Resolved, Target};
+use crate::definition::scrape_job::placement::Cluster;
+use crate::definition::scrape_job::{Job, Resolved, Target};
+use crate::placement::manager::Manager;
+use crate::polling::buffer::Entry;
+use crate::polling::runner::Runner;
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::INSTANCE;
 use peermon_model::{NodeEntry, NodeId, SeriesKey, labels_bytes};

@@ -1,11 +1,11 @@
 //! Receives the UDP datagrams of MonALISA's ApMon libraries.
 
-use crate::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::definition::option::Secrets;
+use crate::definition::spec::Mode;
 use crate::error::RunError;
-use crate::option::Secrets;
-use crate::sample::Sample;
-use crate::source::{Kind, Source};
-use crate::spec::Mode;
+use crate::polling::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use peermon_outbound::config::Credential;
@@ -119,7 +119,7 @@ pub(crate) fn fuzz(env: &Env, datagram: &[u8]) -> Result<(), RunError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trial::testing::{lines, source};
+    use crate::polling::trial::testing::{lines, source};
     use serde_json::json;
 
     /// Sent by version 2.17.021 of the Python library.

@@ -1,12 +1,12 @@
 //! Runs a script that prints `name value` lines, or the Prometheus text format.
 
-use crate::command::{Command, failure};
-use crate::env::Env;
+use crate::definition::spec::Mode;
 use crate::error::RunError;
-use crate::exposition;
-use crate::response::{Meter, TURN_BYTES};
-use crate::source::{Kind, Source};
-use crate::spec::Mode;
+use crate::polling::command::{Command, failure};
+use crate::polling::env::Env;
+use crate::polling::exposition;
+use crate::polling::response::{Meter, TURN_BYTES};
+use crate::polling::source::{Kind, Source};
 use async_trait::async_trait;
 
 pub(crate) const KIND: Kind = Kind {

@@ -1,13 +1,13 @@
 //! Checks a web server, and picks values from a JSON response.
 
-use crate::env::Env;
+use crate::definition::option::Secrets;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::option::Secrets;
-use crate::response::Meter;
-use crate::sample::Sample;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
-use crate::web::{Server, push_duration, push_expiry};
+use crate::polling::env::Env;
+use crate::polling::response::Meter;
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
+use crate::polling::web::{Server, push_duration, push_expiry};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use peermon_outbound::http;
@@ -39,7 +39,7 @@ peermon_outbound::with_http_config! {
         /// The expected status. The default is any below 400.
         status: Option<u16>,
         /// Text that the body must contain.
-        #[serde(deserialize_with = "crate::option::text")]
+        #[serde(deserialize_with = "crate::definition::option::text")]
         contains: String,
         json: Vec<Pick>,
     }

@@ -2,12 +2,12 @@
 //!
 //! This runs `ldapsearch`, because the `ldap3` crate panics on a malformed response.
 
-use crate::env::Env;
+use crate::definition::option::Secrets;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::option::Secrets;
-use crate::sample::Sample;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
+use crate::polling::env::Env;
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use peermon_outbound::config::Credential;
@@ -136,7 +136,7 @@ fn is_password(attribute: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trial::testing::{lines, source};
+    use crate::polling::trial::testing::{lines, source};
     use serde_json::json;
 
     #[test]

@@ -15,9 +15,9 @@ pub(crate) mod statsd;
 mod tcp;
 mod textfile;
 
+use crate::definition::spec::{KindMetrics, Spec};
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::source::{Kind, Source};
-use crate::spec::{KindMetrics, Spec};
+use crate::polling::source::{Kind, Source};
 use std::sync::LazyLock;
 
 /// All kinds, sorted by name.

@@ -1,11 +1,11 @@
 //! Runs a Nagios plugin, and reads its status and performance data.
 
-use crate::command::{Command, failure};
-use crate::env::Env;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, RunError};
-use crate::sample::Sample;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
+use crate::polling::command::{Command, failure};
+use crate::polling::env::Env;
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use serde_json::json;
@@ -161,7 +161,7 @@ pub(crate) fn fuzz(env: &Env, output: &str) -> Result<(), RunError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trial::testing::{lines, poll};
+    use crate::polling::trial::testing::{lines, poll};
 
     #[tokio::test]
     async fn status_and_performance_data_are_read() {

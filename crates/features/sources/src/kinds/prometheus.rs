@@ -1,17 +1,17 @@
 //! Scrapes a Prometheus exporter.
 
 use super::textfile;
-use crate::env::Env;
+use crate::definition::option::Secrets;
+use crate::definition::scrape_config::ScrapeConfig;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::exposition::Reader;
-use crate::option::Secrets;
-use crate::protocol::{FormatError, PrometheusVersion, Protocol};
-use crate::response::{Meter, TURN_BYTES};
-use crate::sample::Sample;
-use crate::scrape_config::ScrapeConfig;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
-use crate::web::{Client, Server};
+use crate::polling::env::Env;
+use crate::polling::exposition::Reader;
+use crate::polling::protocol::{FormatError, PrometheusVersion, Protocol};
+use crate::polling::response::{Meter, TURN_BYTES};
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
+use crate::polling::web::{Client, Server};
 use async_trait::async_trait;
 use flate2::write::MultiGzDecoder;
 use peermon_model::{Escaping, NODE_EXPORTER_PREFIX, Point, Selector};
@@ -306,8 +306,8 @@ fn count(total: &mut usize, piece: &[u8], bytes_max: usize) -> Result<(), RunErr
 mod tests {
     use super::*;
     use crate::api::SourceTest;
-    use crate::buffer::Jobs;
-    use crate::trial::testing::{lines, poll};
+    use crate::polling::buffer::Jobs;
+    use crate::polling::trial::testing::{lines, poll};
     use flate2::write::GzEncoder;
     use parking_lot::Mutex;
     use serde_json::json;
@@ -391,7 +391,7 @@ mod tests {
         let target = format!("http://{}/", listener.local_addr().unwrap());
         let definition =
             json!({"kind": "prometheus", "target": target, "bearer_token_file": token.path()});
-        let (mut source, env) = crate::trial::testing::source(definition);
+        let (mut source, env) = crate::polling::trial::testing::source(definition);
         let cluster = peermon_runtime::testing::Cluster::new(0, &[]);
         let env = Env::new(
             env.spec().clone().into(),

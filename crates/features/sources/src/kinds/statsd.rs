@@ -1,11 +1,11 @@
 //! Receives StatsD datagrams, with the tags and packed values of DogStatsD.
 
-use crate::buffer::{Update, set_label};
-use crate::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, RunError};
-use crate::sample::Sample;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
+use crate::polling::buffer::{Update, set_label};
+use crate::polling::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
 use async_trait::async_trait;
 use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{Labels, Unit, labels_bytes};
@@ -290,7 +290,7 @@ pub(crate) fn fuzz(env: &Env, datagram: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trial::testing::{lines, source};
+    use crate::polling::trial::testing::{lines, source};
     use serde_json::json;
 
     #[test]

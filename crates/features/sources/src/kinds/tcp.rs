@@ -1,11 +1,11 @@
 //! Checks that a TCP port accepts connections and gives the expected answer.
 
-use crate::env::Env;
+use crate::definition::option::Secrets;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::option::Secrets;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
-use crate::web::{push_duration, push_expiry, read_secrets};
+use crate::polling::env::Env;
+use crate::polling::source::{Kind, Source};
+use crate::polling::web::{push_duration, push_expiry, read_secrets};
 use async_trait::async_trait;
 use peermon_outbound::config::{HttpConfig, TlsConfig};
 use peermon_outbound::tls::{self, Handshake};
@@ -36,10 +36,10 @@ const ANSWER_BYTES_MAX: usize = 16 << 10;
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Options {
-    #[serde(deserialize_with = "crate::option::text")]
+    #[serde(deserialize_with = "crate::definition::option::text")]
     send: String,
     /// Text that the answer must contain.
-    #[serde(deserialize_with = "crate::option::text")]
+    #[serde(deserialize_with = "crate::definition::option::text")]
     contains: String,
     tls: bool,
     tls_config: TlsConfig,
@@ -134,7 +134,7 @@ impl Tcp {
 
 #[cfg(test)]
 mod tests {
-    use crate::trial::testing::{poll, poll_setting};
+    use crate::polling::trial::testing::{poll, poll_setting};
     use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;

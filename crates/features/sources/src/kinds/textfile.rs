@@ -1,13 +1,13 @@
 //! Reads `*.prom` files, like the textfile collector of node_exporter.
 
-use crate::buffer::Update;
-use crate::env::Env;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::exposition;
-use crate::response::Meter;
-use crate::sample::Sample;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
+use crate::polling::buffer::Update;
+use crate::polling::env::Env;
+use crate::polling::exposition;
+use crate::polling::response::Meter;
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
 use async_trait::async_trait;
 use peermon_localfile::{Access, Directory};
 use peermon_model::{Unit, labels_bytes, units};
@@ -245,7 +245,7 @@ fn read(
 mod tests {
     use super::*;
     use crate::api::SourceTest;
-    use crate::trial::testing::{lines, poll, poll_setting};
+    use crate::polling::trial::testing::{lines, poll, poll_setting};
     use serde_json::json;
     use std::fs::{self, File, Permissions};
     use std::os::unix::fs::{PermissionsExt, symlink};

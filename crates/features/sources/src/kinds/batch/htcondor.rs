@@ -1,9 +1,9 @@
 //! HTCondor, through `condor_status`. Each schedd counts as a queue.
 
 use super::{Commands, Node, Scheduler, State, Totals};
-use crate::env::Env;
 use crate::error::RunError;
-use crate::source::Kind;
+use crate::polling::env::Env;
+use crate::polling::source::Kind;
 use async_trait::async_trait;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
 //! IBM Spectrum LSF, through `bhosts`, `bqueues`, `bjobs` and `lsload`.
 
 use super::{Commands, JobState, Node, Scheduler, State, Totals, report_queue};
-use crate::env::Env;
 use crate::error::RunError;
-use crate::sample::Sample;
-use crate::source::Kind;
+use crate::polling::env::Env;
+use crate::polling::sample::Sample;
+use crate::polling::source::Kind;
 use async_trait::async_trait;
 use peermon_model::Unit;
 use std::collections::BTreeMap;

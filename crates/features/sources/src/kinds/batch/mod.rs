@@ -9,11 +9,11 @@ mod slurm_gpus;
 #[cfg(test)]
 mod tests;
 
-use crate::env::Env;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::sample::Sample;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
+use crate::polling::env::Env;
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::gpus::GpuAllocation;

@@ -1,9 +1,9 @@
 //! PBS Professional, OpenPBS and Torque, through `pbsnodes` and `qstat`.
 
 use super::{Commands, JobState, Node, Scheduler, State, Totals, report_queue};
-use crate::env::Env;
 use crate::error::RunError;
-use crate::source::Kind;
+use crate::polling::env::Env;
+use crate::polling::source::Kind;
 use async_trait::async_trait;
 use serde_json::Value;
 use std::collections::BTreeMap;

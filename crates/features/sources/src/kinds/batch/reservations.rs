@@ -4,7 +4,7 @@
 //! record, so placement sees it everywhere.
 
 use super::Allocations;
-use crate::env::Env;
+use crate::polling::env::Env;
 use futures_util::{StreamExt, stream};
 use peermon_api::gpus::GpuAllocation;
 use peermon_api::{Call, Route};

@@ -1,6 +1,6 @@
 //! Tests with scripts that print each scheduler's formats.
 
-use crate::trial::testing::{lines, poll};
+use crate::polling::trial::testing::{lines, poll};
 use serde_json::json;
 use std::os::unix::fs::symlink;
 

@@ -1,10 +1,10 @@
 //! Receives the XDR datagrams of gmetric and gmond.
 
 use super::{Metadata, NoOptions};
-use crate::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, RunError};
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
+use crate::polling::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::polling::source::{Kind, Source};
 use async_trait::async_trait;
 use std::collections::HashMap;
 

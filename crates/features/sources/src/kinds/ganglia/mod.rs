@@ -2,12 +2,12 @@
 
 pub(crate) mod gmetric;
 
-use crate::env::Env;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, RunError};
-use crate::response::Meter;
-use crate::sample::Sample;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
+use crate::polling::env::Env;
+use crate::polling::response::Meter;
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
 use async_trait::async_trait;
 use peermon_model::Unit;
 use quick_xml::events::{BytesStart, Event};
@@ -232,7 +232,7 @@ impl Metadata {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trial::testing::{lines, source};
+    use crate::polling::trial::testing::{lines, source};
     use serde_json::json;
 
     const XML: &[u8] = b"<?xml version=\"1.0\" encoding=\"ISO-8859-1\" standalone=\"yes\"?>

@@ -6,11 +6,11 @@ mod senders;
 mod tests;
 mod translate;
 
-use crate::env::Env;
+use crate::definition::spec::Mode;
 use crate::error::RunError;
-use crate::source::{Kind, Source};
-use crate::spec::Mode;
-use crate::web::gunzip;
+use crate::polling::env::Env;
+use crate::polling::source::{Kind, Source};
+use crate::polling::web::gunzip;
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::trial::testing::{lines, source};
+use crate::polling::trial::testing::{lines, source};
 use futures_util::{FutureExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;

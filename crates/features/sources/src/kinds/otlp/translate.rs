@@ -3,10 +3,10 @@
 
 use super::attributes::{DecodeError, labels};
 use super::senders::{Digest, Sender, Senders, digest};
-use crate::buffer::{Period, Update, one_line, set_label};
-use crate::env::Env;
 use crate::error::Refusal;
-use crate::sample::Sample;
+use crate::polling::buffer::{Period, Update, one_line, set_label};
+use crate::polling::env::Env;
+use crate::polling::sample::Sample;
 use peermon_model::{Float, Kind, LabelSet, Labels, Timestamp, Unit, labels_bytes};
 use peermon_otlp::{
     DELTA, Data, Encoding, ExponentialPoint, ExportRequest, HistogramPoint, Metric,

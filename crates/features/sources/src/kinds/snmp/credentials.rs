@@ -1,9 +1,9 @@
 //! Communities and SNMPv3 users.
 
-use crate::env::Env;
+use crate::definition::option::Secrets;
+use crate::definition::spec::Spec;
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::option::Secrets;
-use crate::spec::Spec;
+use crate::polling::env::Env;
 use async_snmp::{
     Auth, AuthProtocol, DesSaltState, MasterKeys, PersistedDesSaltState, PrivProtocol,
     SecurityLevel, UsmConfig,

@@ -2,9 +2,9 @@
 
 use super::agent::{Agent, Column, distinct, dotted, is_placeholder, number, text};
 use super::counters::{Counters, Growth};
-use crate::env::Env;
 use crate::error::{DefinitionError, DefinitionError::Invalid, RunError};
-use crate::sample::Sample;
+use crate::polling::env::Env;
+use crate::polling::sample::Sample;
 use async_snmp::{Oid, Value};
 use peermon_model::Unit;
 use serde::Deserialize;

@@ -2,9 +2,9 @@
 
 use super::scripted::{ScriptedAgent, encode};
 use crate::api::SourceDefinition;
-use crate::env::Env;
+use crate::definition::spec::{Origin, Spec};
 use crate::error::{DefinitionError, RunError};
-use crate::spec::{Origin, Spec};
+use crate::polling::env::Env;
 use async_snmp::ber::Decoder;
 use async_snmp::{Oid, Value};
 use tokio::net::UdpSocket;

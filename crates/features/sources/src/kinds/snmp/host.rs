@@ -1,9 +1,9 @@
 //! The host profile: HOST-RESOURCES-MIB and Net-SNMP's UCD-SNMP-MIB.
 
 use super::agent::{Agent, distinct, is_placeholder, number, text};
-use crate::env::Env;
 use crate::error::RunError;
-use crate::sample::Sample;
+use crate::polling::env::Env;
+use crate::polling::sample::Sample;
 use peermon_model::Unit::{self, Bytes, Count};
 
 const HOST: &[u32] = &[1, 3, 6, 1, 2, 1, 25];

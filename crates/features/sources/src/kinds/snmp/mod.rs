@@ -15,11 +15,11 @@ mod scripted;
 mod tests;
 pub(crate) mod trap;
 
-use crate::env::Env;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, RunError};
-use crate::sample::Sample;
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
+use crate::polling::env::Env;
+use crate::polling::sample::Sample;
+use crate::polling::source::{Kind, Source};
 use agent::Device;
 use async_trait::async_trait;
 use counters::Counters;

@@ -2,9 +2,9 @@
 
 use super::agent::{Agent, distinct, dotted, number, text};
 use super::counters::{Counters, Growth};
-use crate::env::Env;
 use crate::error::RunError;
-use crate::sample::Sample;
+use crate::polling::env::Env;
+use crate::polling::sample::Sample;
 use peermon_model::Unit;
 
 const IF_TABLE: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1];

@@ -2,7 +2,7 @@
 
 use super::scripted::{ScriptedAgent, encode};
 use crate::api::SourceTest;
-use crate::trial::testing::{lines, poll};
+use crate::polling::trial::testing::{lines, poll};
 use async_snmp::{Oid, Value};
 use serde_json::json;
 use tokio::net::UdpSocket;

@@ -1,7 +1,7 @@
 //! Tests against Net-SNMP and snmpsim.
 
 use crate::api::SourceTest;
-use crate::trial::testing::{lines, poll, source};
+use crate::polling::trial::testing::{lines, poll, source};
 use peermon_testbed::{free_address, python_environment, require_program};
 use serde_json::{Value, json};
 use std::process::{Child, Command, Stdio};
@@ -172,7 +172,7 @@ async fn ports_keep_their_series_when_indices_change() {
     let (mut switch, env) = source(definition("snmp", &address, options));
     let mut poll = async |community| {
         std::fs::write(path("secret"), community).unwrap();
-        env.report(crate::source::poll(&mut *switch, &env).await)
+        env.report(crate::polling::source::poll(&mut *switch, &env).await)
     };
     let expected = [
         r#"d port.up{alias="uplink",port="a"} 1;"#,

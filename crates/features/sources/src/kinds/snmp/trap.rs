@@ -1,11 +1,11 @@
 //! Receives SNMP traps and informs as events.
 
 use super::credentials::{self, Credentials, Login};
-use crate::buffer::one_line;
-use crate::env::Env;
+use crate::definition::spec::{Mode, Spec};
 use crate::error::{DefinitionError, RunError};
-use crate::source::{Kind, Source};
-use crate::spec::{Mode, Spec};
+use crate::polling::buffer::one_line;
+use crate::polling::env::Env;
+use crate::polling::source::{Kind, Source};
 use async_snmp::{
     AuthoritativeEngine, Notification, NotificationAcceptance, NotificationReceiver,
     NotificationReceiverBuilder, PersistedAuthoritativeEngine,
