@@ -41,56 +41,32 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
-mod administration;
-mod budget;
-mod clock;
-mod collect;
-mod collisions;
 pub mod config;
 mod daemon;
-mod daemon_series;
-mod daemon_status;
 mod doctor;
-mod ebpf;
 mod event_loop;
-mod fact_definitions;
-mod feed;
-mod host;
-mod journal;
-mod located;
-mod log;
-mod mailbox;
-mod memory;
-mod message;
 mod net;
-mod panics;
 mod peers;
-mod realtime;
+mod process;
 mod redact;
-mod round_times;
-mod runtime;
-mod safe_mode;
-mod self_metrics;
-mod series_cache;
+mod reporting;
+mod sampling;
 mod service;
-mod shared;
-mod signals;
 mod snapshot_service;
 pub mod state;
-mod systemd;
 #[cfg(test)]
 mod testing;
-mod workload_rounds;
+mod threads;
 
-pub use collect::SourceError;
 pub use config::{Config, ConfigError, Features, Overrides};
 pub use daemon::{Daemon, StopHandle};
-pub use ebpf::METRICS as EBPF_METRICS;
 pub use event_loop::{StartError, metric_lists};
-pub use log::{LogGuard, init as init_log};
-pub use message::ReloadError;
 pub use net::SocketError;
 pub use peermon_platform::{Executor, heap::Counting as CountingAllocator};
-pub use safe_mode::SAFE_MODE_DURATION;
+pub use process::log::{LogGuard, init as init_log};
+pub use process::safe_mode::SAFE_MODE_DURATION;
+pub use sampling::collect::SourceError;
+pub use sampling::ebpf::METRICS as EBPF_METRICS;
 pub use snapshot_service::SnapshotService;
 pub use state::{PID, StateError, store_invitation};
+pub use threads::message::ReloadError;

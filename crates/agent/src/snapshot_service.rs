@@ -1,10 +1,10 @@
 //! A service without a daemon, for benchmarks and frontend development.
 
-use crate::clock;
-use crate::mailbox::mailbox;
-use crate::message::Message;
+use crate::process::clock;
 use crate::service::LocalService;
-use crate::shared::Shared;
+use crate::threads::mailbox::mailbox;
+use crate::threads::message::Message;
+use crate::threads::shared::Shared;
 use peermon_api::Local;
 use peermon_model::{Instant, NodeId, Registry, Snapshot};
 use peermon_vitals_cache::Limits;

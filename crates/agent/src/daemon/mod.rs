@@ -1,10 +1,10 @@
-use crate::clock;
 use crate::config::Config;
 use crate::event_loop::{self, StartError, Started};
-use crate::message::{Message, REPLY_TIMEOUT, ReloadError, reply_channel, wait_for_reply};
-use crate::runtime::Runtime;
+use crate::process::clock;
 use crate::service::LocalService;
-use crate::shared::Shared;
+use crate::threads::message::{Message, REPLY_TIMEOUT, ReloadError, reply_channel, wait_for_reply};
+use crate::threads::runtime::Runtime;
+use crate::threads::shared::Shared;
 use peermon_api::Local;
 use peermon_collector::Source;
 use peermon_platform::thread::Thread;
@@ -32,15 +32,15 @@ impl Daemon {
     /// left running.
     pub fn start(config: Config) -> Result<Self, StartError> {
         if config.owns_process {
-            crate::panics::install_hook();
-            if let Err(error) = crate::realtime::shorten_slice() {
+            crate::process::panics::install_hook();
+            if let Err(error) = crate::process::realtime::shorten_slice() {
                 tracing::debug!(%error, "cannot shorten the scheduler slice");
             }
             peermon_collector::keep_user_names_in(&config.node.state_dir);
         }
         let faults = peermon_faults::Faults::default();
         let jobs = peermon_collector::LocalJobs::default();
-        let source = crate::collect::build_source(&config, &faults, &jobs)?;
+        let source = crate::sampling::collect::build_source(&config, &faults, &jobs)?;
         Self::launch(event_loop::start(config, source, faults, jobs)?)
     }
 
@@ -119,7 +119,7 @@ impl Daemon {
             .counter_sources
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        sources.push(crate::shared::CounterSource(Box::new(counts)));
+        sources.push(crate::threads::shared::CounterSource(Box::new(counts)));
     }
 
     /// Reloads the configuration, as SIGHUP does. Blocks for up to 5 s.

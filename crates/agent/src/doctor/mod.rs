@@ -2,7 +2,7 @@
 
 mod credentials;
 
-use crate::shared::Shared;
+use crate::threads::shared::Shared;
 use credentials::CredentialFiles;
 use peermon_api::doctor::{Check, CheckNetwork, DoctorReport, RunDoctor};
 use peermon_api::hardware::ReadHardware;

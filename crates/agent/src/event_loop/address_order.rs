@@ -1,6 +1,6 @@
 //! Sorts each member's addresses in snapshots, so that the one that this node has chosen comes first.
 
-use crate::shared::AddressOrders;
+use crate::threads::shared::AddressOrders;
 use peermon_model::{Record, Snapshot};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -6,7 +6,7 @@
 
 use super::network::Network;
 use super::store::Store;
-use crate::shared::Shared;
+use crate::threads::shared::Shared;
 use peermon_api::JournalEvent;
 use peermon_model::{Instant, NodeId};
 use peermon_node::{Command, Node};

@@ -1,11 +1,11 @@
 //! Requests rounds from the collector thread within the CPU budget, and shares their samples.
 
-use crate::budget::{CpuBudget, ThrottleChange};
-use crate::clock;
-use crate::collect::{CollectorHandle, Response};
 use crate::config::Config;
-use crate::message::Message;
-use crate::shared::Shared;
+use crate::process::budget::{CpuBudget, ThrottleChange};
+use crate::process::clock;
+use crate::sampling::collect::{CollectorHandle, Response};
+use crate::threads::message::Message;
+use crate::threads::shared::Shared;
 use peermon_collector::{Demand, Source};
 use peermon_model::{Facts, Instant, Samples};
 use std::io;
@@ -91,7 +91,7 @@ impl Collectors {
         let samples = Arc::new(samples);
         let latest = (Arc::clone(&samples), now);
         self.shared.samples.store(Some(Arc::new(latest)));
-        crate::feed::send(&self.shared, samples);
+        crate::sampling::feed::send(&self.shared, samples);
     }
 
     /// Makes an abandoned round available to the API.
@@ -160,7 +160,7 @@ fn spawn(
         // The first round can precede the start of the runtime.
         let pause = cx.map_or(own_config.engine.period, |cx| cx.report_panic("collectors"));
         peermon_platform::thread::sleep(pause);
-        crate::collect::build_source(&own_config, &faults, &jobs).ok()
+        crate::sampling::collect::build_source(&own_config, &faults, &jobs).ok()
     };
     CollectorHandle::start(
         source,

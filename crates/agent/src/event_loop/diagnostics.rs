@@ -1,8 +1,8 @@
 //! Explains why gossip with a peer fails: dropped datagrams, silent seeds, a small path MTU, or
 //! another protocol version.
 
-use crate::log::LogRateLimiter;
-use crate::shared::Shared;
+use crate::process::log::LogRateLimiter;
+use crate::threads::shared::Shared;
 use peermon_model::{Instant, MemberState, NodeEntry, Snapshot};
 use peermon_node::{Counters, Node, PROTOCOL_VERSION, datagram_version};
 use std::collections::{BTreeMap, VecDeque};

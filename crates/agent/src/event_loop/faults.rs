@@ -1,6 +1,6 @@
 //! Passes hardware faults to the health score and the samples.
 
-use crate::shared::Shared;
+use crate::threads::shared::Shared;
 use peermon_api::hardware::{FaultEffect, FaultView};
 use peermon_collector::OMITTED;
 use peermon_model::{Instant, Outcome, ProbeResult, Sample, Samples, Severity};

@@ -1,6 +1,6 @@
 //! Keeps the node's record in step with the state of its GPUs.
 
-use crate::shared::Shared;
+use crate::threads::shared::Shared;
 use peermon_model::{Extension, Facts, Instant};
 use peermon_node::{Node, SharedFaults};
 

@@ -1,8 +1,8 @@
 //! Runs the HTTP probes that the node schedules. A probe can take seconds, so it runs on its own
 //! thread.
 
-use crate::mailbox::Sender;
-use crate::message::Message;
+use crate::threads::mailbox::Sender;
+use crate::threads::message::Message;
 use peermon_node::HttpProbe;
 use peermon_platform::thread::block_on;
 use peermon_probes::probe_http;

@@ -1,11 +1,11 @@
 //! The node's key and incarnation, and the cluster policy that it enforces.
 
 use super::store::Store;
-use crate::clock;
-use crate::mailbox::Sender;
-use crate::message::Message;
 use crate::peers::Membership;
+use crate::process::clock;
 use crate::state;
+use crate::threads::mailbox::Sender;
+use crate::threads::message::Message;
 use peermon_admin::Policy;
 use peermon_model::{Incarnation, Instant, Labels, NodeId};
 use peermon_node::{Command, Node};

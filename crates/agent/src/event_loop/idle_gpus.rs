@@ -2,8 +2,8 @@
 
 use super::store::Store;
 use crate::config::Config;
-use crate::shared::Shared;
 use crate::state::StateDir;
+use crate::threads::shared::Shared;
 use peermon_model::Instant;
 use peermon_node::gpus::{IDLE_AFTER, IdleGpu};
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,10 @@
 //! Waits for datagrams, messages, signals and address changes.
 
 use super::network::Network;
-use crate::clock::{self, timespec};
-use crate::mailbox::Mailbox;
-use crate::message::Message;
-use crate::signals::{Signal, Signals};
+use crate::process::clock::{self, timespec};
+use crate::process::signals::{Signal, Signals};
+use crate::threads::mailbox::Mailbox;
+use crate::threads::message::Message;
 use peermon_model::Instant;
 use peermon_platform::thread::block_on_within;
 use peermon_platform::{Machine, simulated};

@@ -33,13 +33,15 @@ pub use start::{StartError, metric_lists};
 pub(crate) use start::{Started, start};
 
 use crate::config::Config;
-use crate::message::{AdminRequest, LoadedConfig, Message};
 use crate::net::DATAGRAM_BYTES_MAX;
-use crate::shared::Shared;
-use crate::signals::Signal;
+use crate::process::signals::Signal;
+use crate::process::systemd::SystemdNotifier;
+use crate::process::{clock, realtime};
+use crate::reporting::self_metrics;
+use crate::sampling::feed;
 use crate::state::StateDir;
-use crate::systemd::SystemdNotifier;
-use crate::{clock, feed, realtime, self_metrics};
+use crate::threads::message::{AdminRequest, LoadedConfig, Message};
+use crate::threads::shared::Shared;
 use facts::HostFacts;
 use identity::PolicyChange;
 use network::Network;
@@ -683,7 +685,7 @@ impl EventLoop {
             ("peermon.sockets.reopened", sockets.reopened),
             ("peermon.sockets.errors", sockets.receive_errors),
             ("peermon.dropped.oversized", sockets.oversized),
-            ("peermon.dropped.log", crate::log::dropped_lines()),
+            ("peermon.dropped.log", crate::process::log::dropped_lines()),
         ]);
         counters
     }

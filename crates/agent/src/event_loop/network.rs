@@ -1,11 +1,11 @@
 //! The gossip sockets, and the interfaces and addresses on which they depend.
 
 use super::diagnostics::Diagnostics;
-use crate::clock;
 use crate::config::Config;
-use crate::log::LogRateLimiter;
 use crate::net::interfaces::{self, Interface};
 use crate::net::{AddressWatch, DATAGRAM_BYTES_MAX, SendOutcome, SocketError, Sockets};
+use crate::process::clock;
+use crate::process::log::LogRateLimiter;
 use peermon_model::Instant;
 use peermon_node::{Destination, Node, SendError};
 use std::net::SocketAddr;

@@ -2,8 +2,8 @@
 //! supplies them with cluster context.
 
 use crate::config::{Config, ValueSource};
-use crate::mailbox::Sender;
-use crate::message::Message;
+use crate::threads::mailbox::Sender;
+use crate::threads::message::Message;
 use peermon_collector::OMITTED;
 use peermon_model::{Instant, LabelValues, Sample, Samples, Snapshot};
 use peermon_node::{Node, PeerSampler, ProbeTarget};

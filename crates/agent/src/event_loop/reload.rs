@@ -1,10 +1,10 @@
 //! Reloads the configuration and applies cluster overrides. Another thread reads the files.
 
-use crate::collect;
 use crate::config::{Config, cluster};
-use crate::message::{LoadedConfig, Message, ReloadError, Reply};
-use crate::shared::Shared;
-use crate::systemd::SystemdNotifier;
+use crate::process::systemd::SystemdNotifier;
+use crate::sampling::collect;
+use crate::threads::message::{LoadedConfig, Message, ReloadError, Reply};
+use crate::threads::shared::Shared;
 use peermon_admin::ConfigOverrides;
 use peermon_admin::api::ConfigValue;
 use peermon_collector::LocalJobs;
@@ -133,7 +133,7 @@ impl Reloader {
         if !restart.is_empty() {
             tracing::warn!(options = %restart.join(", "), "changed options require a restart");
         }
-        crate::log::set_level(new.log.level);
+        crate::process::log::set_level(new.log.level);
         let probes = new.probes != config.probes;
         config.copy_reloadable(&new);
 

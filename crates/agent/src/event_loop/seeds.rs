@@ -3,10 +3,10 @@
 use super::network::Network;
 use super::store::Store;
 use crate::config::Seed;
-use crate::message::Message;
 use crate::net::resolve::{self, ResolvedSeed, Resolver};
-use crate::shared::Shared;
 use crate::state::PEERS_MAX;
+use crate::threads::message::Message;
+use crate::threads::shared::Shared;
 use peermon_model::{Instant, Snapshot};
 use peermon_node::{Command, Node};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,9 +2,9 @@
 //!
 //! The features first finish their work. The node then leaves the cluster, while they save their state.
 
-use crate::message::Message;
-use crate::shared::Shared;
-use crate::systemd::SystemdNotifier;
+use crate::process::systemd::SystemdNotifier;
+use crate::threads::message::Message;
+use crate::threads::shared::Shared;
 use peermon_model::Instant;
 use peermon_node::{Command, Node};
 use peermon_runtime::{Context, FINISH_TIMEOUT};

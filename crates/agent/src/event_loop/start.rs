@@ -15,18 +15,20 @@ use super::seeds::Seeds;
 use super::stats::Stats;
 use super::store::Store;
 use super::{EventLoop, TICK, node_config};
-use crate::collect::SourceError;
 use crate::config::Config;
-use crate::mailbox::mailbox;
-use crate::message::{MAILBOX_CAPACITY, Message};
 use crate::net::SocketError;
 use crate::peers::Membership;
-use crate::runtime::Runtime;
-use crate::shared::Shared;
-use crate::signals::Signals;
+use crate::process::clock;
+use crate::process::signals::Signals;
+use crate::process::systemd::SystemdNotifier;
+use crate::reporting::self_metrics;
+use crate::sampling::collect::SourceError;
+use crate::sampling::ebpf;
 use crate::state::{Machine, StateDir, StateError};
-use crate::systemd::SystemdNotifier;
-use crate::{clock, ebpf, self_metrics};
+use crate::threads::mailbox::mailbox;
+use crate::threads::message::{MAILBOX_CAPACITY, Message};
+use crate::threads::runtime::Runtime;
+use crate::threads::shared::Shared;
 use peermon_collector::LocalJobs;
 use peermon_collector::Source;
 use peermon_faults::Faults;
@@ -234,7 +236,7 @@ fn registry() -> Registry {
 pub fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
     let counters = Counters::default();
     let own = self_metrics::metrics(counters.iter().map(|(name, help, _)| (name, help)));
-    let status = crate::daemon_series::METRICS;
+    let status = crate::reporting::daemon_series::METRICS;
     let others = [
         ebpf::METRICS,
         own,

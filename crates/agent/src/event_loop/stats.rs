@@ -1,9 +1,9 @@
 //! Measures the event loop itself, and builds the daemon's status.
 
 use super::network::Network;
-use crate::budget::CpuBudget;
-use crate::clock::{self, SuspendDetector};
-use crate::daemon_status::{DaemonStatus, KeyStatus, LinkStatus};
+use crate::process::budget::CpuBudget;
+use crate::process::clock::{self, SuspendDetector};
+use crate::reporting::daemon_status::{DaemonStatus, KeyStatus, LinkStatus};
 use peermon_model::{Incarnation, Instant};
 use peermon_node::{LinkRole, Node};
 use std::time::Duration;

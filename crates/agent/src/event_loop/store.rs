@@ -1,11 +1,11 @@
 //! Writes to the state directory without blocking. After an error, the daemon continues with its
 //! in-memory state.
 
-use crate::clock;
-use crate::log::LogRateLimiter;
-use crate::mailbox::Sender;
-use crate::message::Message;
+use crate::process::clock;
+use crate::process::log::LogRateLimiter;
 use crate::state::{StateDir, StateError, StateWorker};
+use crate::threads::mailbox::Sender;
+use crate::threads::message::Message;
 use peermon_model::Instant;
 use std::time::Duration;
 

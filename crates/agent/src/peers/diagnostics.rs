@@ -3,7 +3,7 @@
 
 use super::locate;
 use crate::redact::{HIDDEN, Redactor, outline};
-use crate::shared::Shared;
+use crate::threads::shared::Shared;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use peermon_api::diagnostics::{Diagnostics, GetClusterDiagnostics, GetNodeDiagnostics};
@@ -124,7 +124,7 @@ async fn collect(
     let (redactor, options, _) = read_configuration(&cx, &shared).await?;
     for (name, text) in [
         ("config", options),
-        ("log", crate::log::recent()),
+        ("log", crate::process::log::recent()),
         ("table", describe_table(&cx.host.table())),
     ] {
         diagnostics.parts.insert(name.into(), text.into());

@@ -3,9 +3,9 @@
 use super::dial_back::Requests;
 use super::membership::Membership;
 use super::versions;
-use crate::clock;
-use crate::log::LogRateLimiter;
-use crate::shared::Shared;
+use crate::process::clock;
+use crate::process::log::LogRateLimiter;
+use crate::threads::shared::Shared;
 use peermon_api::Error;
 use peermon_model::{MemberState, NodeEntry, NodeId, rendezvous};
 use peermon_runtime::is_live;

@@ -1,7 +1,7 @@
 //! Serves hardware faults, carries acknowledgements between nodes, and saves the faults.
 
 use super::fan_out::FanOut;
-use crate::shared::Shared;
+use crate::threads::shared::Shared;
 use peermon_api::hardware::{
     AcknowledgeFaults, Acknowledgement, FaultList, FaultView, HardwareCheck, ListFaults,
     NodeHardware, ReadHardware,

@@ -1,9 +1,9 @@
 //! Lists GPUs across the cluster, and assigns this node's GPUs to the claims of members.
 
 use super::fan_out::FanOut;
-use crate::clock;
-use crate::message::Message;
-use crate::shared::Shared;
+use crate::process::clock;
+use crate::threads::message::Message;
+use crate::threads::shared::Shared;
 use peermon_api::gpus::{AssignedGpu, GpuList, GpuStatus, ListGpus};
 use peermon_api::hardware::{NodeHardware, ReadHardware};
 use peermon_api::{Call, Caller, Error, Route};

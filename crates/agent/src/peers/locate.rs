@@ -1,6 +1,6 @@
 //! Finds a node by name, asking the relays of summarised zones if the table omits it.
 
-use crate::located::{Located, LocatedNodes};
+use crate::threads::located::{Located, LocatedNodes};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Call, Error, Route, find_node};
 use peermon_model::{NodeId, limits};

@@ -1,7 +1,7 @@
 //! Decides which peers are members, and proves that this node is one.
 
-use crate::clock;
-use crate::shared::Shared;
+use crate::process::clock;
+use crate::threads::shared::Shared;
 use arc_swap::ArcSwap;
 use data_encoding::HEXLOWER;
 use peermon_admin::Policy;

@@ -17,7 +17,7 @@ mod workloads;
 pub(crate) use directory::PeerDirectory;
 pub(crate) use membership::Membership;
 
-use crate::shared::Shared;
+use crate::threads::shared::Shared;
 use peermon_runtime::Context;
 use peermon_transport::Transport;
 use std::net::SocketAddr;

@@ -1,8 +1,8 @@
 //! Finds processes across the cluster, and shows the arguments of local ones.
 
 use super::fan_out::FanOut;
-use crate::clock;
-use crate::shared::Shared;
+use crate::process::clock;
+use crate::threads::shared::Shared;
 use peermon_api::{
     Call, Caller, Error, FindProcesses, FoundProcesses, GetArguments, ProcessArguments,
     ProcessesResponse, Role, Route,

@@ -2,7 +2,7 @@
 
 use super::locate;
 use crate::service::LocalService;
-use crate::shared::Shared;
+use crate::threads::shared::Shared;
 use peermon_api::{
     Call, Caller, DeviceStats, Error, HealthResponse, ProcessesResponse, Report, ReportKind, Route,
     Status, codec,

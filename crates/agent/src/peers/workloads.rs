@@ -1,8 +1,8 @@
 //! Lists workloads across the cluster, from each node's latest samples. It needs no history.
 
 use super::fan_out::FanOut;
-use crate::shared::Shared;
-use crate::workload_rounds::WorkloadRounds;
+use crate::sampling::workload_rounds::WorkloadRounds;
+use crate::threads::shared::Shared;
 use peermon_api::workloads::{
     self as metrics, ListWorkloads, WorkloadKind, WorkloadList, WorkloadView,
 };

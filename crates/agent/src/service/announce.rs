@@ -2,7 +2,7 @@
 
 use super::LocalService;
 use crate::config::TOPIC_BYTES_MAX;
-use crate::message::Message;
+use crate::threads::message::Message;
 use peermon_api::{Announcement, Caller, Error, NoticeView};
 use peermon_model::{Notice, limits};
 use std::time::Duration;

@@ -3,8 +3,8 @@
 mod gpus;
 
 use super::{LocalService, random_seed};
-use crate::clock;
-use crate::message::Message;
+use crate::process::clock;
+use crate::threads::message::Message;
 use peermon_api::{
     BestResponse, Caller, CancelClaim, ChooseRequest, ClaimRequest, ClaimView, Error,
 };

@@ -7,9 +7,9 @@ mod reports;
 mod series;
 pub(crate) mod status;
 
-use crate::clock;
-use crate::message::{Message, Reply, reply_channel, wait_for_reply};
-use crate::shared::{SUBSCRIBERS_MAX, Shared};
+use crate::process::clock;
+use crate::threads::message::{Message, Reply, reply_channel, wait_for_reply};
+use crate::threads::shared::{SUBSCRIBERS_MAX, Shared};
 use peermon_api::{
     BestQuery, BestResponse, ClaimView, ClusterTable, Error, EventStream, LiveQuery, LiveReader,
     LiveUpdate, Local, NodeView, NodesQuery, SeriesQuery, SeriesResponse, Status, ZoneView,

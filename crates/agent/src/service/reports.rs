@@ -1,8 +1,8 @@
 //! Builds this node's reports.
 
 use super::LocalService;
-use crate::clock;
-use crate::message::Message;
+use crate::process::clock;
+use crate::threads::message::Message;
 use peermon_api::{DeviceStats, Error, Local, ProcessesResponse, ReportKind};
 use peermon_model::Series;
 

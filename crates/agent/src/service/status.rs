@@ -1,7 +1,7 @@
-use crate::clock;
-use crate::daemon_series::DaemonState;
-use crate::daemon_status::DaemonStatus;
-use crate::shared::Shared;
+use crate::process::clock;
+use crate::reporting::daemon_series::DaemonState;
+use crate::reporting::daemon_status::DaemonStatus;
+use crate::threads::shared::Shared;
 use peermon_api::CopiesView;
 use peermon_api::{BudgetView, CollectorView, LinkView, PaceView, State, Status};
 use peermon_model::Snapshot;
@@ -143,7 +143,7 @@ pub(crate) fn build(shared: &Shared, status: &DaemonStatus, now: Instant) -> Sta
             slowdown: status.budget.slowdown(),
             reason: status.budget.reason(),
         },
-        resident_bytes: crate::self_metrics::resident_bytes(),
+        resident_bytes: crate::reporting::self_metrics::resident_bytes(),
         clock_locked: status.clock_locked,
         clock_error_seconds: status.clock_error_seconds,
         seeds_waiting: status.seeds_waiting.clone(),

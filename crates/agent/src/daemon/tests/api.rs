@@ -93,7 +93,7 @@ fn collisions_are_counted_and_shown_for_a_while() {
     });
     assert_eq!(count, 2.0);
 
-    let later = crate::clock::now() + Duration::from_mins(2);
+    let later = crate::process::clock::now() + Duration::from_mins(2);
     a.shared.collisions.expire(&a.context(), later);
     assert!(!a.context().problems().contains_key("metrics"));
 }

@@ -6,7 +6,7 @@
 mod order;
 
 use super::{PeerDirectory, locate};
-use crate::shared::Shared;
+use crate::threads::shared::Shared;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use peermon_api::{Caller, ChooseAddress, ChosenAddress, Error, VerifiedAddress, VerifyAddress};

@@ -4,9 +4,9 @@
 //! address cost nothing. Of many members on the same networks, only a few are tried, as long as those agree.
 
 use super::{Candidates, Chooser};
-use crate::message::Message;
 use crate::net::interfaces::{self, Interface};
 use crate::net::source_address;
+use crate::threads::message::Message;
 use futures_util::{StreamExt, stream};
 use ipnet::IpNet;
 use peermon_model::{NodeId, Record, Snapshot, rendezvous};

@@ -1,7 +1,7 @@
 //! Gets devices for claims on GPUs, from the claimed nodes.
 
 use super::Claims;
-use crate::clock;
+use crate::process::clock;
 use crate::service::random_seed;
 use futures_util::future::join_all;
 use peermon_api::gpus::AssignedGpu;

@@ -122,7 +122,7 @@ pub enum ReloadError {
     Config(#[from] ConfigError),
     /// The new collectors cannot be set up. The current ones keep running.
     #[error("{0}")]
-    Source(#[from] crate::collect::SourceError),
+    Source(#[from] crate::sampling::collect::SourceError),
 
     /// The host has run out of threads.
     #[error("cannot start a thread to read the configuration: {0}")]

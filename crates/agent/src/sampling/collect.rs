@@ -1,8 +1,9 @@
 //! The collector thread. The event loop sends it requests and never blocks on the results.
 
 use crate::config::{Config, ValueSource, VitalConfig};
-use crate::round_times::RoundTimes;
-use crate::{clock, ebpf, realtime};
+use crate::process::{clock, realtime};
+use crate::sampling::ebpf;
+use crate::sampling::round_times::RoundTimes;
 use peermon_collector::LocalJobs;
 use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};

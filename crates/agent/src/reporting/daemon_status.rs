@@ -1,6 +1,6 @@
 //! What the event loop reports about itself.
 
-use crate::budget::CpuBudget;
+use crate::process::budget::CpuBudget;
 use peermon_model::{Facts, NodeId, Timestamp};
 use peermon_node::PaceInfo;
 use std::net::SocketAddr;

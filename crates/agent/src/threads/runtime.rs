@@ -1,14 +1,15 @@
 //! The tokio runtime on which peer connections, features and frontends run.
 
-use crate::administration::Administration;
 use crate::config::Config;
-use crate::host::DaemonHost;
-use crate::message::Message;
 use crate::peers::{self, Membership, PeerDirectory};
-use crate::realtime::lower_thread_priority;
-use crate::safe_mode::Run;
-use crate::shared::Shared;
-use crate::{clock, daemon_series, journal, panics};
+use crate::process::realtime::lower_thread_priority;
+use crate::process::safe_mode::Run;
+use crate::process::{clock, panics};
+use crate::reporting::{daemon_series, journal};
+use crate::threads::administration::Administration;
+use crate::threads::host::DaemonHost;
+use crate::threads::message::Message;
+use crate::threads::shared::Shared;
 use peermon_admin::{State, Store};
 use peermon_model::Principal;
 use peermon_model::memory::{Pool, Reservation};
@@ -172,8 +173,9 @@ fn wire(
         .sections
         .send_replace(config.sections.clone());
 
-    crate::feed::start(&cx, config, shared);
-    cx.router.call(&(), crate::fact_definitions::list);
+    crate::sampling::feed::start(&cx, config, shared);
+    cx.router
+        .call(&(), crate::reporting::fact_definitions::list);
     peers::start(&cx, shared, &directory, &transport);
     crate::service::register(&cx.router, shared);
     crate::doctor::register(&cx, shared);
@@ -199,7 +201,7 @@ fn wire(
 async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_process: bool) {
     let mut ticker = cx.rounds.ticker(MAINTENANCE_INTERVAL);
     let mut trimmed = clock::now();
-    let mut full_pools = crate::memory::FullPools::default();
+    let mut full_pools = crate::process::memory::FullPools::default();
     let mut vitals = cx.memory.reservation(Pool::Vitals, Principal::Daemon);
     let mut rounds_awake = ROUNDS_BEFORE_EXPIRY;
     loop {
@@ -207,7 +209,7 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_p
         if owns_process {
             peermon_platform::allocator::handle_tick();
             let is_due = clock::now().since(trimmed) >= TRIM_INTERVAL;
-            crate::memory::measure_process(&cx.memory, is_due);
+            crate::process::memory::measure_process(&cx.memory, is_due);
             if is_due {
                 trimmed = clock::now();
             }

@@ -1,9 +1,9 @@
 //! The daemon as features see it.
 
-use crate::clock;
-use crate::message::Message;
 use crate::peers::Membership;
-use crate::shared::Shared;
+use crate::process::clock;
+use crate::threads::message::Message;
+use crate::threads::shared::Shared;
 use peermon_api::gpus::{GpuAllocation, GpuStatus};
 use peermon_api::hardware::FaultView;
 use peermon_api::workloads::LocalJob;

@@ -2,15 +2,15 @@
 //!
 //! Snapshots, samples and status are replaced atomically, so reading them never blocks the loop.
 
-use crate::clock;
-use crate::collisions::Collisions;
 use crate::config::VitalConfig;
-use crate::daemon_series::DaemonPublisher;
-use crate::daemon_status::DaemonStatus;
-use crate::located::LocatedNodes;
-use crate::mailbox::Sender;
-use crate::message::Message;
-use crate::workload_rounds::WorkloadRounds;
+use crate::process::clock;
+use crate::reporting::collisions::Collisions;
+use crate::reporting::daemon_series::DaemonPublisher;
+use crate::reporting::daemon_status::DaemonStatus;
+use crate::sampling::workload_rounds::WorkloadRounds;
+use crate::threads::located::LocatedNodes;
+use crate::threads::mailbox::Sender;
+use crate::threads::message::Message;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
 use peermon_collector::LocalJobs;
@@ -130,7 +130,7 @@ impl Shared {
         history: peermon_vitals_cache::Limits,
     ) -> Self {
         let now = clock::now();
-        let bus = Arc::new(Bus::new(crate::memory::ledger()));
+        let bus = Arc::new(Bus::new(crate::process::memory::ledger()));
         Shared {
             snapshot: ArcSwap::from_pointee(Snapshot::empty(id)),
             snapshot_read_at: AtomicU64::default(),

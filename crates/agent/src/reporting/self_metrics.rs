@@ -1,6 +1,6 @@
 //! Metrics about the daemon itself.
 
-use crate::budget::CpuBudget;
+use crate::process::budget::CpuBudget;
 use peermon_model::{Kind, Metric, Sample, Samples, Unit};
 use std::borrow::Cow;
 use std::sync::OnceLock;

@@ -1,6 +1,6 @@
 //! Shows in `peermon status` that `/metrics` has had to rename series.
 
-use crate::clock;
+use crate::process::clock;
 use peermon_model::Instant;
 use peermon_runtime::Context;
 use std::sync::{Mutex, PoisonError};

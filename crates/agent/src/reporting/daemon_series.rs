@@ -1,8 +1,8 @@
 //! Publishes what the daemon knows about itself: `up`, facts, status, counters and problems.
 
-use crate::daemon_status::DaemonStatus;
-use crate::self_metrics;
-use crate::series_cache::SeriesCache;
+use crate::reporting::daemon_status::DaemonStatus;
+use crate::reporting::self_metrics;
+use crate::sampling::series_cache::SeriesCache;
 use peermon_api::Status;
 use peermon_model::Principal;
 use peermon_model::Unit::{Bytes, Count, None as NoUnit, Seconds};

@@ -4,9 +4,10 @@ mod fast;
 mod rounds;
 
 use crate::config::{Config, ValueSource};
-use crate::series_cache::SeriesCache;
-use crate::shared::Shared;
-use crate::{clock, collect};
+use crate::process::clock;
+use crate::sampling::collect;
+use crate::sampling::series_cache::SeriesCache;
+use crate::threads::shared::Shared;
 use fast::{Measure, Samplers};
 use peermon_api::Error;
 use peermon_collector::Sampler;

@@ -1,10 +1,10 @@
 //! Connects [`peermon_admin`] to the event loop, the state directory and the transport.
 
-use crate::message::{AdminRequest, Message, REPLY_TIMEOUT};
 use crate::net::interfaces;
 use crate::peers::Membership;
-use crate::shared::Shared;
 use crate::state::{StateDir, StateError};
+use crate::threads::message::{AdminRequest, Message, REPLY_TIMEOUT};
+use crate::threads::shared::Shared;
 use async_trait::async_trait;
 use peermon_admin::api::{ConfigValue, GossipKey};
 use peermon_admin::{Agent, ConfigOverrides, Drains, Policy};

@@ -1,6 +1,6 @@
 //! Publishes the collectors' rounds.
 
-use crate::series_cache::SeriesCache;
+use crate::sampling::series_cache::SeriesCache;
 use peermon_collector::{COLLECTORS, ScheduledBy, changes_rarely};
 use peermon_model::Principal;
 use peermon_model::{CollectorReport, Instant, Kind, Metric, MetricRef, Sample, Samples, vitals};
@@ -36,7 +36,11 @@ impl RoundPublisher {
                 }
             }
         }
-        collectors.extend(crate::ebpf::METRICS.iter().map(|m| (&*m.name, "ebpf")));
+        collectors.extend(
+            crate::sampling::ebpf::METRICS
+                .iter()
+                .map(|m| (&*m.name, "ebpf")),
+        );
 
         RoundPublisher {
             cache: SeriesCache::new(Arc::clone(&bus), Principal::Host, None),

@@ -1,8 +1,8 @@
 //! Threads that measure host metrics at the intervals that subscribers ask for.
 
-use crate::clock;
-use crate::round_times::RoundTimes;
-use crate::series_cache::SeriesCache;
+use crate::process::clock;
+use crate::sampling::round_times::RoundTimes;
+use crate::sampling::series_cache::SeriesCache;
 use peermon_api::Error;
 use peermon_model::{Instant, Point, Sample, Timestamp};
 use peermon_runtime::{Demand, FastRound, Host};
