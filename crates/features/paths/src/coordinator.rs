@@ -223,17 +223,13 @@ impl Test {
         });
 
         let mut limits = Vec::new();
-        let mut has_follow_ups = true;
         for (_, opened) in members.iter().flatten() {
-            has_follow_ups &= opened.has_follow_ups;
             limits.push(Limits {
                 max_rate: opened.max_rate,
                 max_duration: opened.max_duration,
             });
         }
-        let mut test = Test::new(request, ends, &limits);
-        test.has_follow_ups &= has_follow_ups;
-        Ok((test, sessions))
+        Ok((Test::new(request, ends, &limits), sessions))
     }
 
     /// Runs those of the `subtests` that are needed, and calls `report_progress` before each.

@@ -35,7 +35,7 @@ pub(crate) struct Opened {
     pub(crate) target: Target,
     pub(crate) max_rate: Option<f64>,
     pub(crate) max_duration: Duration,
-    /// Whether the node knows the actions from [`Action::SourceSeen`] on. Older versions do not.
+    /// Always true. Without it, a coordinator of 1.0.0 omits the actions from [`Action::SourceSeen`] on.
     #[serde(default)]
     pub(crate) has_follow_ups: bool,
 }
