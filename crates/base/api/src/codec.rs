@@ -360,7 +360,30 @@ fn decode_query<T: Message>(bytes: &[u8]) -> Result<T, Error> {
 }
 
 fn decode_json<T: Message>(bytes: &[u8], part: Part<'_>) -> Result<T, Error> {
-    serde_json::from_slice(bytes).map_err(|cause| part.invalid(&cause))
+    let mut decoder = serde_json::Deserializer::from_slice(bytes);
+    let message = serde_path_to_error::deserialize(&mut decoder)
+        .map_err(|cause| part.invalid(&describe_json_error(&cause)))?;
+    decoder.end().map_err(|cause| part.invalid(&cause))?;
+    Ok(message)
+}
+
+/// Names an invalid value by its field. Its position means nothing to the user of a form or a library, who has never
+/// seen the JSON.
+fn describe_json_error(error: &serde_path_to_error::Error<serde_json::Error>) -> String {
+    let cause = error.inner();
+    let text = cause.to_string();
+    if !cause.is_data() {
+        return text;
+    }
+    let position = format!(" at line {} column {}", cause.line(), cause.column());
+    let text = text.strip_suffix(&position).unwrap_or(&text);
+    match error.path().iter().next() {
+        Some(_) => format!(
+            "{:.CAUSE_CHARACTERS_MAX$}: {text}",
+            error.path().to_string()
+        ),
+        None => text.into(),
+    }
 }
 
 /// Decodes what this version knows of a response, because the daemon can be newer than its client.

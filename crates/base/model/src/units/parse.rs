@@ -30,7 +30,7 @@ pub fn parse_bytes(text: &str) -> Result<f64, ParseError> {
     }
 }
 
-/// Parses a duration such as `250ms`, `1.5 h` or `1h30m`. A bare number is in seconds.
+/// Parses a duration such as `250ms`, `1.5 h`, `2 hours` or `1h30m`. A bare number is in seconds.
 ///
 /// # Errors
 ///
@@ -45,6 +45,18 @@ pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
     seconds.map(Duration::from_secs_f64).ok_or(expected)
 }
 
+/// Returns the suffix for a unit of time that is spelt out, and any other text unchanged.
+fn abbreviate(word: &str) -> &str {
+    match word.strip_suffix('s').unwrap_or(word) {
+        "second" | "sec" => "s",
+        "minute" | "min" => "min",
+        "hour" | "hr" => "h",
+        "day" => "d",
+        "week" => "w",
+        _ => word,
+    }
+}
+
 /// Returns the seconds of parts such as `1h30m`, each of which has a shorter unit than the one before.
 fn sum_of_durations(text: &str) -> Option<f64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
@@ -54,7 +66,7 @@ fn sum_of_durations(text: &str) -> Option<f64> {
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let (suffix, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let unit = find(suffix.trim())?;
+        let unit = find(abbreviate(suffix.trim()))?;
         if unit.dimension != Dimension::SECONDS || unit.scale >= previous_scale {
             return None;
         }
