@@ -5,7 +5,7 @@ use crate::api::{
     identifies,
 };
 use crate::state::State;
-use crate::{Admin, sync};
+use crate::{Admin, drain, sync};
 use peermon_api::history::IsOnlyCopy;
 use peermon_api::statement::{FORGOTTEN, FORMER_LABELS, ROSTER};
 use peermon_api::{Caller, Error};
@@ -203,6 +203,7 @@ impl Edit for Revoke {
             ..Revocation::default()
         }));
         draft.end_invitations(trust.invitations(), &expelled);
+        drain::end_for_removed(&[(id, name.clone())].into(), draft)?;
         let node = format!("{name} ({})", id.short());
         draft.describe("revoke", node.clone());
 
@@ -386,6 +387,7 @@ impl Edit for Forget {
         // An incarnation is the time of a start, so the node's next one will be higher.
         let now = draft.time().as_seconds() as u32;
         let mut names = Vec::new();
+        let mut removed = BTreeMap::new();
         for (id, listed, last) in gone {
             let name = confirm_name(draft, &members, &self.node, *id, listed)?;
             let last = match *last {
@@ -406,7 +408,9 @@ impl Edit for Forget {
                 draft.set_until(format!("{FORMER_LABELS}{}", former.key()), &former, expires)?;
             }
             names.push(format!("{name} ({})", id.short()));
+            removed.insert(*id, name);
         }
+        drain::end_for_removed(&removed, draft)?;
         draft.describe("forget", names.join(", "));
         Ok(names)
     }

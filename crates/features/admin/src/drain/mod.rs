@@ -401,6 +401,30 @@ impl Edit for Undrain {
     }
 }
 
+/// Ends the drains of nodes that are removed from the cluster, which are given with their names. A drain stays if
+/// another member has the node's name, because it has passed to that new installation.
+pub(crate) fn end_for_removed(
+    removed: &BTreeMap<NodeId, String>,
+    draft: &mut Draft<'_>,
+) -> Result<(), Error> {
+    let mut remaining = draft.replica().members().recorded;
+    remaining.retain(|id, entry| !removed.contains_key(id) && entry.replaced_by.is_none());
+    let mut unreplaced = removed.clone();
+    unreplaced.retain(|_, name| remaining.values().all(|entry| entry.name != *name));
+
+    for (key, drain) in draft.list(DRAIN) {
+        let has_ended = match drain.ids.id(&key) {
+            Some(id) if remaining.contains_key(&id) => false,
+            Some(id) if unreplaced.contains_key(&id) => true,
+            _ => unreplaced.values().any(|name| *name == key),
+        };
+        if has_ended {
+            draft.delete(format!("{DRAIN}{key}"))?;
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
