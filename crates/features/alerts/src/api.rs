@@ -43,9 +43,11 @@ pub struct ApplyAlerts {
     pub expects_new_series: bool,
     /// Only check the request.
     pub dry_run: bool,
-    /// The rules from which the client made changed ones. The request fails if they differ now.
+    /// The rules from which the client made changed ones, or null for a name that must be new. The request fails
+    /// if they differ now.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub expected: BTreeMap<String, AlertRule>,
+    #[schema(value_type = BTreeMap<String, serde_json::Value>)]
+    pub expected: BTreeMap<String, Option<AlertRule>>,
 }
 
 impl Call for ApplyAlerts {
@@ -145,8 +147,8 @@ pub struct AlertRuleView {
     /// matcher at fault and the values that exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unmatched: Option<String>,
-    /// Remarks that follow the rule's name: that its window is longer than the history that is kept, or that it runs
-    /// less often than its interval.
+    /// Remarks that follow the rule's name: that its window is longer than the history that is kept, that the
+    /// history lacks samples which it reads, or that it runs less often than its interval.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub notes: Vec<String>,
@@ -365,9 +367,54 @@ pub struct AlertReceiverView {
     pub standbys: Vec<String>,
     /// The error of the owner's last attempt, if that failed.
     pub error: Option<String>,
+    /// Changes whenever the receiver does. See [`SaveAlertReceiver::revision`].
+    #[serde(default)]
+    pub revision: String,
     /// The definition.
     #[serde(flatten, deserialize_with = "peermon_api::codec::flattened")]
     pub receiver: AlertReceiver,
+}
+
+/// Adds a receiver, or changes some of its fields. The others keep their values, including those that responses hide.
+/// An empty text clears an optional field.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SaveAlertReceiver {
+    /// The name.
+    pub name: String,
+    /// The revision of the receiver to change. The request fails if it has another one now. Without a revision, the
+    /// name must be new.
+    pub revision: Option<String>,
+    /// How it is reached. A new receiver needs it, and an existing one cannot change it.
+    pub kind: Option<ReceiverKind>,
+    /// See [`AlertReceiver::target`]. A new receiver needs it.
+    #[serde(serialize_with = "Secret::reveal_option")]
+    #[schema(value_type = Option<String>)]
+    pub target: Option<Secret>,
+    /// The recipients of mail.
+    pub to: Option<Vec<String>>,
+    /// The sender of mail.
+    pub from: Option<String>,
+    /// Fields of the message to set, written as for `peermon alert receiver add --option`.
+    #[serde(default)]
+    pub options: BTreeMap<String, String>,
+    /// Record each message in history instead of sending it.
+    pub record_only: Option<bool>,
+    /// The nodes that may send, as a node set or group.
+    pub nodes: Option<String>,
+    /// The address of the web UI in links.
+    pub link: Option<String>,
+    /// The lowest severity that it gets.
+    pub severity: Option<AlertSeverity>,
+    /// What an alert must match. See [`ParseAlertMatchers::matchers`].
+    #[serde(rename = "match")]
+    pub matchers: Option<String>,
+}
+
+impl Call for SaveAlertReceiver {
+    type Response = AlertChange;
+    const ROUTE: Route =
+        Route::control("alerts/receivers/save", Role::Admin).timeout(Duration::from_secs(60));
 }
 
 /// Sends a trial message to a receiver from its owner.
@@ -457,6 +504,61 @@ impl std::fmt::Display for ReceiverCheck {
             }
         }
     }
+}
+
+/// Lists the current alerts that pass a filter.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct SearchAlerts {
+    /// Matchers and words, separated by spaces or commas. An alert must match each matcher, and have each word in its
+    /// message or in the value of a label, in any case.
+    pub filter: String,
+}
+
+impl Call for SearchAlerts {
+    type Response = FoundAlerts;
+    const ROUTE: Route = Route::query("alerts/search");
+}
+
+/// The result of [`SearchAlerts`].
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct FoundAlerts {
+    /// The alerts that pass, most severe first.
+    pub alerts: Vec<peermon_api::Alert>,
+    /// The number of alerts that do not.
+    pub omitted: usize,
+    /// Nodes that have alerts but did not answer in time.
+    pub unreachable: Vec<String>,
+}
+
+/// Checks what a user has typed to select alerts, as `peermon alert silence` does, and returns the matchers for
+/// [`CreateSilence`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ParseAlertMatchers {
+    /// The name of a rule, in which `*` is any text. It must match a rule.
+    pub rule: Option<String>,
+    /// Matchers, separated by commas. In a value without quotes, as in `mountpoint=/scratch*`, `*` is any text.
+    #[serde(rename = "match")]
+    pub matchers: String,
+    /// A node, node set or group. It is only checked.
+    pub nodes: Option<String>,
+}
+
+impl Call for ParseAlertMatchers {
+    type Response = ParsedMatchers;
+    const ROUTE: Route = Route::query("alerts/matchers");
+}
+
+/// Matchers that were read from a user's input.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ParsedMatchers {
+    /// The matchers.
+    #[serde(rename = "match")]
+    #[schema(value_type = Vec<String>)]
+    pub matchers: Matchers,
+    /// Things that may be mistakes, such as a misspelt label.
+    pub warnings: Vec<String>,
 }
 
 /// Stops the notifications and actions of matching alerts for a while.

@@ -24,14 +24,15 @@ mod reporting;
 mod running;
 
 pub use editing::edit::check_size;
+pub use editing::input::{InputError, describe_unknown_nodes};
 pub use editing::validate::{check_receiver, check_rule, find_misspelling};
 pub use evaluation::metrics::ALL as METRICS;
 pub use inspection::windows::describe_long_window;
 pub use notify::ReceiverError;
 
 use configuration::config;
-use editing::{edit, unmatched};
-use inspection::{preview, reach, routes, state, why, windows};
+use editing::{edit, input, receiver, unmatched};
+use inspection::{preview, reach, routes, search, state, why, windows};
 use peermon_runtime::{Context, Feature};
 use running::{deferred_mail, driver, service};
 
@@ -48,6 +49,9 @@ fn start(cx: &Context) {
     state::register(&service, &unmatched);
     windows::register(&service);
     edit::register(cx, &unmatched);
+    receiver::register(cx, &unmatched);
+    input::register(cx);
+    search::register(cx);
     preview::register(cx);
     reach::register(cx);
     why::register(cx);

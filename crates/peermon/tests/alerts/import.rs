@@ -98,6 +98,9 @@ fn cluster_follows_the_files_and_keeps_what_was_added_by_hand() -> Result<()> {
         Ok(())
     })?;
 
+    lab.shell(0, "alert rule add Gone --severity critical")?;
+    lab.expect(0, "alert list --match severity=critical", "Gone")?;
+
     lab.write("prometheus.yml", "")?;
     lab.expect_error("import prometheus.yml", "would be removed")?;
     contains(

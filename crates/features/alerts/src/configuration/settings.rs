@@ -83,6 +83,11 @@ pub(crate) fn receiver_time(cx: &Context, name: &str) -> Result<i64, Error> {
     }
 }
 
+/// Returns the revision that clients see, or `None` if there is no such receiver.
+pub(crate) fn receiver_revision(cx: &Context, name: &str) -> Option<String> {
+    receiver_time(cx, name).ok().map(|time| time.to_string())
+}
+
 /// Waits until this node has the receiver with that time or a later one, and its secrets.
 /// The time limit of the request ends the wait.
 pub(crate) async fn wait_for_receiver(cx: &Context, name: &str, time: i64) -> Result<(), Error> {

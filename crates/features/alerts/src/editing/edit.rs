@@ -43,11 +43,22 @@ async fn apply(
     caller: Caller,
     request: ApplyAlerts,
 ) -> Result<AlertChange, Error> {
+    apply_if(&cx, &unmatched, &caller, request, || Ok(())).await
+}
+
+/// Checks a request, which can take seconds, and then stores it unless `precondition` fails.
+pub(crate) async fn apply_if(
+    cx: &Context,
+    unmatched: &Unmatched,
+    caller: &Caller,
+    request: ApplyAlerts,
+    precondition: impl FnOnce() -> Result<(), Error>,
+) -> Result<AlertChange, Error> {
     let mut warnings = Vec::new();
     let mut without_warning = BTreeMap::new();
     for (name, rule) in &request.rules {
         let count = warnings.len();
-        validate::rule(&cx, name, rule, &mut warnings)
+        validate::rule(cx, name, rule, &mut warnings)
             .map_err(|error| Error::BadRequest(error.to_string()))?;
         if warnings.len() == count {
             without_warning.insert(name.clone(), rule.clone());
@@ -57,7 +68,7 @@ async fn apply(
     let routing = request
         .routing
         .clone()
-        .unwrap_or_else(|| settings::routing(&cx));
+        .unwrap_or_else(|| settings::routing(cx));
     let templates = routing.check().and_then(|()| routing.compile_templates());
     let templates = templates.map_err(|error| Error::BadRequest(format!("routing: {error}")))?;
     let routes = json!(routing.route);
@@ -70,16 +81,16 @@ async fn apply(
     options.for_each(|value| collect_templates(value, &mut fields));
     let zones = time_zones::zones(&request.routing.clone().unwrap_or_default(), &fields).await;
     let zones = zones.map_err(|error| Error::BadRequest(format!("routing: {error}")))?;
-    check_destinations(&cx, &request, &routing)?;
+    check_destinations(cx, &request, &routing)?;
     let local_zone = local_zone(&request).await?;
 
     let mut names = BTreeSet::new();
-    let here = LocalNode::of(&cx);
+    let here = LocalNode::of(cx);
     for (name, receiver) in &request.receivers {
         let receiver = &here.place(receiver);
-        validate::receiver(&cx, name, receiver, &templates)
+        validate::receiver(cx, name, receiver, &templates)
             .map_err(|error| Error::BadRequest(format!("receiver {name}: {error}")))?;
-        require_standby(&cx, name, receiver)?;
+        require_standby(cx, name, receiver)?;
         names.extend(senders(receiver).into_iter().chain(receiver.home.clone()));
         if let Some(Ok(nodes)) = receiver.nodes.as_deref().map(str::parse::<NodeSelector>) {
             let unknown = nodes.describe_unknown(&cx.host.table());
@@ -88,15 +99,16 @@ async fn apply(
         warnings.extend(describe_home(name, receiver, &cx.host.table()));
     }
     // These come first, because clients shorten a long list.
-    warnings.splice(..0, warnings::of_request(&cx, &request).await);
+    warnings.splice(..0, warnings::of_request(cx, &request).await);
 
     let listed = Selection::of(names, &cx.host.table()).refs;
+    precondition()?;
     let differences = cx
-        .edit(&caller, &request, &(listed, zones, local_zone, here))
+        .edit(caller, &request, &(listed, zones, local_zone, here))
         .await?;
 
     if !request.expects_new_series {
-        let all = settings::rules_after(&cx, &request);
+        let all = settings::rules_after(cx, &request);
         warnings.extend(unmatched.notes(without_warning, &all).await);
     }
     Ok(AlertChange {
@@ -120,11 +132,13 @@ impl Edit for ApplyAlerts {
             let stored = draft.value(&format!("{RULES}{name}"));
             let stored =
                 stored.and_then(|value| Some(decode_tolerantly::<AlertRule>(&value).ok()?.0));
-            if stored.as_ref().or(defaults.get(name)) != Some(expected) {
-                return Err(Error::Conflict(format!(
-                    "the rule {name} has changed since it was read; try again"
-                )));
-            }
+            let problem = match (stored.as_ref().or(defaults.get(name)), expected.as_ref()) {
+                (actual, expected) if actual == expected => continue,
+                (_, None) => "exists; choose another name",
+                (None, _) => "has been removed since it was read",
+                _ => "has changed since it was read; try again",
+            };
+            return Err(Error::Conflict(format!("the rule {name} {problem}")));
         }
 
         let mut changes = Changes::new();
@@ -243,7 +257,7 @@ fn check_destinations(
 }
 
 /// Returns the nodes that a receiver lists by name.
-fn senders(receiver: &AlertReceiver) -> BTreeSet<String> {
+pub(crate) fn senders(receiver: &AlertReceiver) -> BTreeSet<String> {
     let selector = receiver
         .nodes
         .as_ref()
@@ -398,7 +412,7 @@ impl Edit for CreateSilence {
         };
         if names.is_empty() && (self.nodes.is_some() || self.matchers.is_empty()) {
             return Err(Error::BadRequest(
-                "the silence selects nothing; name a rule, nodes or labels, or use '*' for all"
+                "the silence selects nothing; name a rule, nodes or labels, or the rule '*' for all"
                     .into(),
             ));
         }

@@ -6,6 +6,7 @@ use crate::api::{
 };
 use crate::configuration::settings;
 use crate::editing::unmatched::Unmatched;
+use crate::inspection::windows;
 use crate::reporting::delivery;
 use crate::running::problems::RECEIVER_PROBLEM;
 use crate::running::service::Service;
@@ -73,10 +74,14 @@ async fn rules(
         }
     }
     errors.extend(service.lock().rule_errors());
-    let (mut unmatched, mut notes) = tokio::join!(
+    let (mut unmatched, mut notes, gaps) = tokio::join!(
         unmatched.list(),
-        crate::inspection::windows::notes(&service)
+        windows::notes(&service),
+        windows::gap_notes(&service)
     );
+    for (name, note) in gaps {
+        notes.entry(name).or_default().push(note);
+    }
 
     let defaults = default_rules();
     let views = settings::rules(cx).into_iter().map(|(name, rule)| {
@@ -110,6 +115,11 @@ async fn receivers(
     _: ListAlertReceivers,
 ) -> Result<Vec<AlertReceiverView>, Error> {
     let cx = &service.cx;
+    // These are read first, so that a client never has an old receiver with a new revision.
+    let mut revisions = BTreeMap::from_iter(settings::receivers(cx).into_keys().map(|name| {
+        let revision = settings::receiver_revision(cx, &name);
+        (name, revision)
+    }));
     let receivers = settings::receivers(cx);
     let owners: BTreeSet<_> = receivers
         .keys()
@@ -127,6 +137,7 @@ async fn receivers(
         };
         let mut names = notifiers.into_iter().map(|id| node_name(cx, id));
         AlertReceiverView {
+            revision: revisions.remove(&name).flatten().unwrap_or_default(),
             name,
             owner: names.next(),
             standbys: names.collect(),

@@ -2,15 +2,16 @@
 
 use crate::api::{
     AlertReceiverView, AlertRuleView, AlertStep, AlertStory, ExplainAlert, ListAlertReceivers,
-    ListAlertRules, ReceiverKind,
+    ListAlertRules, ListSilences, ReceiverKind, SilenceView,
 };
 use crate::reporting::events::{ALERT_EVENTS, ATTEMPT_EVENTS, Attempt};
+use peermon_alert::routing::receiver_of;
 use peermon_alert::{CompiledRule, Scope, UNREACHABLE};
 use peermon_api::codec::from_stored_value;
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::{Alert, AlertState, Caller, Error, JournalEvent, ListAlerts};
 use peermon_expr::nodeset;
-use peermon_model::{Unit, units};
+use peermon_model::{Timestamp, Unit, units};
 use peermon_runtime::{Context, NodeSelector};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -86,11 +87,27 @@ async fn explain(cx: Context, caller: Caller, request: ExplainAlert) -> Result<A
         .filter_map(|event| from_stored_value::<Alert>(&event.data).ok());
     let alerts = Vec::from_iter(current.iter().cloned().chain(past));
     story.summary.extend(rules.iter().map(describe_rule));
+    for view in &rules {
+        let notes = view.notes.iter();
+        story
+            .summary
+            .extend(notes.map(|note| format!("The rule {} {note}.", view.name)));
+    }
     story.summary.extend(describe_present(&current));
+    let ids = BTreeSet::from_iter(
+        current
+            .iter()
+            .filter_map(|alert| list.silenced_by.get(&alert.id)),
+    );
+    let mut silences = cx.call(&ListSilences {}).await?;
+    silences.retain(|view| ids.contains(&view.silence.id));
+    story.summary.extend(silences.iter().map(describe_silence));
     story.summary.extend(describe_receivers(
         &cx,
         &cx.call(&ListAlertReceivers {}).await?,
         &alerts,
+        &current,
+        &attempts,
     ));
 
     let nodes =
@@ -189,11 +206,56 @@ fn describe_present(alerts: &[Alert]) -> Vec<String> {
     sentences
 }
 
-/// Says which receivers get `alerts`. Without any, it cannot be known.
+fn describe_silence(view: &SilenceView) -> String {
+    let silence = &view.silence;
+    let mut covered = match silence.matchers.is_empty() {
+        true => "all alerts".into(),
+        false => format!("`{}`", silence.matchers),
+    };
+    if !silence.nodes.is_empty() {
+        covered += &format!(" on {}", fold(&silence.nodes));
+    }
+    let comment = match &*silence.comment {
+        "" => String::new(),
+        comment => format!(" Its reason is {comment:?}."),
+    };
+    format!(
+        "The silence {} by {} covers {covered}, and ends in {}.{comment}",
+        silence.id,
+        silence.author,
+        seconds(view.window_end.since(peermon_runtime::now()))
+    )
+}
+
+/// Returns when `receiver` last got the alert that it has not heard of for longest, if it has got all of `alerts`.
+fn last_told<'a>(
+    receiver: &str,
+    alerts: impl Iterator<Item = &'a Alert>,
+    attempts: &[JournalEvent],
+) -> Option<Timestamp> {
+    let sent = Vec::from_iter(attempts.iter().filter_map(|event| {
+        let attempt = from_stored_value::<Attempt>(&event.data).ok()?;
+        let is_sent = attempt.is_firing && attempt.error.is_none() && !attempt.is_recorded;
+        (is_sent && receiver_of(&attempt.receiver) == receiver).then_some((event.time, attempt))
+    }));
+    let last = |alert: &Alert| {
+        let about = sent.iter().filter(|(time, attempt)| {
+            let nodes = attempt.nodes.as_ref();
+            *time >= alert.starts_at() && nodes.is_none_or(|nodes| nodes.contains(&alert.node))
+        });
+        about.map(|(time, _)| *time).max()
+    };
+    // `None` is the least, so one alert that was never sent decides.
+    alerts.map(last).min().flatten()
+}
+
+/// Says which receivers get `alerts`, which include the `current` ones, and when. Without any, it cannot be known.
 fn describe_receivers(
     cx: &Context,
     receivers: &[AlertReceiverView],
     alerts: &[Alert],
+    current: &[Alert],
+    attempts: &[JournalEvent],
 ) -> Vec<String> {
     let receivers = receivers
         .iter()
@@ -235,7 +297,24 @@ fn describe_receivers(
         } else {
             "it"
         };
-        let wait = seconds(route.group_wait);
+        let firing = Vec::from_iter(current.iter().filter(|alert| {
+            let routes = router.matches(&alert.labels, alert.severity);
+            alert.state.is_firing() && routes.iter().any(|index| reaches(&index))
+        }));
+        let is_muted = !firing.is_empty() && firing.iter().all(|alert| alert.suppressed.is_some());
+        let unmuted = firing.iter().filter(|alert| alert.suppressed.is_none());
+        let timing = match last_told(name, unmuted.copied(), attempts) {
+            _ if is_muted => "but not while it is muted".into(),
+            Some(time) => {
+                let age = peermon_runtime::now().since(time);
+                format!(
+                    "and last heard of it {} ago. Unless its group changes, the next message is the repeat in about {}",
+                    seconds(age),
+                    seconds(route.repeat_interval.saturating_sub(age))
+                )
+            }
+            None => format!("after a group wait of {}", seconds(route.group_wait)),
+        };
         let muting = route.muting(&config, peermon_runtime::now());
         Some(match (&view.owner, &view.error) {
             _ if muting.is_some() => {
@@ -253,9 +332,9 @@ fn describe_receivers(
             (Some(owner), Some(error)) => format!(
                 "The receiver {name} gets {share}, but the last attempt of {owner} failed: {error}"
             ),
-            (Some(owner), None) => format!(
-                "The receiver {name} gets {share} from {owner}, after a group wait of {wait}."
-            ),
+            (Some(owner), None) => {
+                format!("The receiver {name} gets {share} from {owner}, {timing}.")
+            }
         })
     };
     let mut sentences = Vec::from_iter(
@@ -361,7 +440,34 @@ fn seconds(duration: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::Timestamp;
+
+    #[test]
+    fn receiver_is_told_only_if_it_got_every_alert_since_it_fired() {
+        let at = Timestamp::from_seconds;
+        let alert = |node: &str, since| Alert {
+            node: node.into(),
+            since: at(since),
+            ..Alert::default()
+        };
+        let attempts = [JournalEvent {
+            time: at(100.0),
+            kind: "notification.sent".into(),
+            node: "a".into(),
+            message: String::new(),
+            data: serde_json::json!({
+                "alertname": "busy", "receiver": "ops", "id": "1", "is_firing": true, "alerts": 1,
+                "nodes": ["a"],
+            }),
+        }];
+        for (receiver, alerts, expected) in [
+            ("ops", vec![alert("a", 50.0)], Some(at(100.0))),
+            ("ops", vec![alert("a", 150.0)], None),
+            ("ops", vec![alert("a", 50.0), alert("b", 50.0)], None),
+            ("pager", vec![alert("a", 50.0)], None),
+        ] {
+            assert_eq!(last_told(receiver, alerts.iter(), &attempts), expected);
+        }
+    }
 
     #[test]
     fn event_with_the_severity_of_a_later_version_is_explained() {

@@ -1,9 +1,9 @@
-//! Says what a long window means for its rule: that history is too short for it, or that the rule runs less often.
+//! Says what a long window means for its rule: that history is too short for it or has a gap, or that the rule runs less often.
 
 use crate::running::service::Service;
 use futures_util::future::join_all;
 use peermon_alert::{AlertRule, SHORT_READ_MAX, default_rules};
-use peermon_api::history::{Sizing, SizingQuery};
+use peermon_api::history::{HistoryGap, Sizing, SizingQuery};
 use peermon_api::{Call, Error, Route};
 use peermon_model::{Extension, NodeId};
 use peermon_promql::{Buffer, Query, format_duration};
@@ -37,7 +37,17 @@ struct Cost {
     slowed: Option<Duration>,
 }
 
+/// Asks a node which of its rules read a period that the history lacks, by name.
+#[derive(Serialize, Deserialize)]
+struct RulesWithGaps {}
+
+impl Call for RulesWithGaps {
+    type Response = BTreeMap<String, HistoryGap>;
+    const ROUTE: Route = Route::peer("alerts/peer/gaps");
+}
+
 pub(crate) fn register(service: &Arc<Service>) {
+    service.cx.router.peer_call(service, rules_with_gaps);
     service.cx.router.peer_call(service, costly_rules);
 }
 
@@ -100,6 +110,40 @@ pub(crate) async fn notes(service: &Service) -> BTreeMap<String, Vec<String>> {
         });
     }
     notes
+}
+
+/// Returns a note, by name, about each rule that reads a period which the history lacks, on this node or on the owner
+/// of the rules that span instances.
+pub(crate) async fn gap_notes(service: &Service) -> BTreeMap<String, String> {
+    let cx = &service.cx;
+    let mut gaps = local_gaps(service);
+    let owner = service.lock().rule_owner().filter(|id| *id != cx.host.id());
+    if let Some(owner) = owner
+        && let Ok(Ok(remote)) = timeout(WAIT, cx.peer_call(owner, &RulesWithGaps {})).await
+    {
+        gaps.extend(remote);
+    }
+    let notes = gaps.into_iter().map(|(name, gap)| {
+        let note = format!("starts no alert that missing samples could explain: {gap}");
+        (name, note)
+    });
+    notes.collect()
+}
+
+async fn rules_with_gaps(
+    service: Arc<Service>,
+    _: NodeId,
+    _: RulesWithGaps,
+) -> Result<BTreeMap<String, HistoryGap>, Error> {
+    Ok(local_gaps(&service))
+}
+
+fn local_gaps(service: &Service) -> BTreeMap<String, HistoryGap> {
+    let alerter = service.lock();
+    let gaps = alerter
+        .rules()
+        .filter_map(|active| Some((active.rule().name().to_string(), active.history_gap()?)));
+    gaps.collect()
 }
 
 /// Asks this node, the owner of the rules that span instances, and the pollers.

@@ -90,7 +90,9 @@ pub(super) fn run(
         .find(|view| view.name == name);
     // The new rule is made from what the node says, which a signature must not simply approve.
     let read = existing.iter().filter(|_| args.when.is_none());
-    let expected = read.map(|view| (name.clone(), view.rule.clone())).collect();
+    let expected = read
+        .map(|view| (name.clone(), Some(view.rule.clone())))
+        .collect();
     let (verb, mut base) = match (args.when, existing) {
         (Some(when), existing) => (
             existing.map_or("Added", |_| "Replaced"),
@@ -107,9 +109,14 @@ pub(super) fn run(
         }
     };
 
-    if args.severity.is_some() {
-        // A rule from a Prometheus file also has its severity as a label, which would win.
-        base.labels.remove("severity");
+    if let Some(severity) = args.severity {
+        // Routes match the label. The alerts of a Prometheus rule get it only from the rule's labels.
+        match base.group {
+            Some(_) => base
+                .labels
+                .insert("severity".into(), severity.name().into()),
+            None => base.labels.remove("severity"),
+        };
     }
     let rule = AlertRule {
         keep_firing_for: args.keep_firing_for.unwrap_or(base.keep_firing_for),

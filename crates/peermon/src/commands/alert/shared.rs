@@ -3,10 +3,11 @@
 use crate::Failure;
 use crate::output::{Cell, Output};
 use owo_colors::Style;
-use peermon_alerts::api::AlertChange;
+use peermon_alerts::InputError;
+use peermon_alerts::api::{AlertChange, ParsedMatchers};
 use peermon_api::AlertSeverity;
 use peermon_import::wording::print_notes;
-use peermon_model::{Matchers, ParseMatcherError};
+use peermon_model::Matchers;
 
 pub(super) fn severity_cell(severity: AlertSeverity) -> Cell {
     Cell::new(severity.name()).styled(match severity {
@@ -43,39 +44,21 @@ pub(super) fn print_change(
     print_notes(&change.warnings, output)
 }
 
-/// Parses the values of `--match`. In one such as `mountpoint=/scratch*`, which has no quotes, `*`
-/// is any text.
+/// Parses the values of `--match`, and prints how a `*` in them was read.
 pub(super) fn parse_matchers(
     texts: &[String],
     output: &mut Output<'_>,
 ) -> Result<Matchers, Failure> {
-    let invalid = |error: ParseMatcherError| Failure::new(format!("--match: {error}"));
-    let mut all = Matchers::default();
-    for text in texts {
-        let parsed: Matchers = text.parse().map_err(invalid)?;
-        if parsed.is_empty() {
-            return Err(invalid(ParseMatcherError::Form(text.clone())));
-        }
-        for matcher in parsed.iter() {
-            let (label, value) = (matcher.label(), matcher.value());
-            let is_plain = !matcher.operator().to_string().contains('~');
-            if !is_plain || !value.contains('*') || text.contains('"') {
-                all.add(label, matcher.operator(), value).map_err(invalid)?;
-            } else if matcher.required_value().is_some() && !value.contains(".*") {
-                all.add_wildcard(label, value).map_err(invalid)?;
-                let read = all.texts().pop().unwrap_or_default();
-                print_notes(
-                    &[format!(
-                        "{label}={value} is read as {read}; for a literal *, quote the value"
-                    )],
-                    output,
-                )?;
-            } else {
-                return Err(Failure::new(format!(
-                    "--match {text}: for a regular expression, use =~ or !~; for a literal *, quote the value"
-                )));
-            }
-        }
-    }
-    Ok(all)
+    let parsed = ParsedMatchers::parse(texts).map_err(invalid_input)?;
+    print_notes(&parsed.warnings, output)?;
+    Ok(parsed.matchers)
+}
+
+/// Names the flag that has the mistake.
+pub(super) fn invalid_input(error: InputError) -> Failure {
+    Failure::new(match error {
+        InputError::Matcher(cause) => format!("--match: {cause}"),
+        InputError::Pattern(_) => format!("--match {error}"),
+        InputError::UnknownRule(_) => error.to_string(),
+    })
 }

@@ -1,12 +1,15 @@
 use super::remove;
-use super::shared::{parse_matchers, text_cell};
+use super::shared::{invalid_input, text_cell};
 use crate::Failure;
 use crate::clock::{format_time, parse_future_time};
 use crate::output::{Cell, Column, Output, Table};
-use peermon_alerts::api::{AlertSettingKind, CreateSilence, ListAlertRules, ListSilences, Seconds};
+use peermon_alerts::api::{
+    AlertSettingKind, CreateSilence, ListAlertRules, ListSilences, ParsedMatchers, Seconds,
+};
+use peermon_alerts::describe_unknown_nodes;
 use peermon_api::{Connection, ConnectionExt, NodesQuery};
 use peermon_expr::nodeset;
-use peermon_model::{Timestamp, glob};
+use peermon_model::Timestamp;
 use std::collections::BTreeSet;
 
 /// Stop the notifications and actions of matching alerts for a while
@@ -88,29 +91,18 @@ pub(super) fn run(
 }
 
 fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut matchers = parse_matchers(&args.matchers, output)?;
-    for label in matchers.iter().map(peermon_model::Matcher::label) {
-        if let Some(intended) = misspelled_label(label) {
-            output.hint(&format!(
-                "warning: alerts usually have no label {label}; did you mean {intended}?"
-            ))?;
-        }
-    }
-    if let Some(pattern) = &args.rule
-        && !client
-            .call(&ListAlertRules {})?
-            .iter()
-            .any(|rule| glob(pattern, rule.rule.alert_name.as_ref().unwrap_or(&rule.name)))
-    {
-        return Err(Failure::new(format!(
-            "no rule matches {pattern:?}; see `peermon alert rule list`, or use --nodes or --match"
-        )));
+    let rules = match args.rule {
+        Some(_) => client.call(&ListAlertRules {})?,
+        None => Vec::new(),
+    };
+    let rules = rules.iter().map(|view| (&view.name, &view.rule));
+    let ParsedMatchers { matchers, warnings } =
+        ParsedMatchers::for_silence(&args.matchers, args.rule.as_deref(), rules)
+            .map_err(invalid_input)?;
+    for warning in warnings {
+        output.hint(&format!("warning: {warning}"))?;
     }
 
-    if let Some(rule) = &args.rule {
-        let added = matchers.add_wildcard("alertname", rule);
-        added.map_err(|error| Failure::new(error.to_string()))?;
-    }
     let view = client.call(&CreateSilence {
         matchers,
         nodes: args.nodes,
@@ -135,15 +127,6 @@ fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Resul
     ))
 }
 
-/// Returns the standard label that `label` nearly is. Other labels can come from any series.
-fn misspelled_label(label: &str) -> Option<&'static str> {
-    let standard = ["alertname", "severity", "node", "zone", "instance"];
-    // `mode` is a label of the CPU metrics.
-    peermon_expr::nearest(label, standard).filter(|near| *near != label && label != "mode")
-}
-
-/// Points out likely typing mistakes. They are not errors, because alerts can also be about polled
-/// devices and about nodes that join later.
 fn warn_unknown_nodes(
     names: &BTreeSet<String>,
     client: &dyn Connection,
@@ -153,17 +136,12 @@ fn warn_unknown_nodes(
         all: true,
         ..NodesQuery::default()
     };
-    let mut unknown = names.clone();
-    for node in client.call(&query)? {
-        unknown.remove(node.name.as_str());
+    let nodes = client.call(&query)?;
+    let known = nodes.iter().map(|node| node.name.as_str());
+    match describe_unknown_nodes(names.clone(), known) {
+        Some(warning) => output.hint(&format!("warning: {warning}")),
+        None => Ok(()),
     }
-    if unknown.is_empty() {
-        return Ok(());
-    }
-    let unknown = nodeset::fold(unknown.iter().map(String::as_str)).text;
-    output.hint(&format!(
-        "warning: no node is named {unknown}; see `peermon nodes`"
-    ))
 }
 
 fn list(args: &ListArgs, client: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -193,17 +171,4 @@ fn list(args: &ListArgs, client: &dyn Connection, output: &mut Output<'_>) -> Re
         ]);
     }
     output.list(args.json, &silences, table, "No silences.")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_near_misses_of_standard_labels_are_pointed_out() {
-        assert_eq!(misspelled_label("sevrity"), Some("severity"));
-        for label in ["severity", "mountpoint", "mode"] {
-            assert_eq!(misspelled_label(label), None);
-        }
-    }
 }
