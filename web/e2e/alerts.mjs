@@ -17,7 +17,7 @@ try {
 
   await openTab("Rules");
   await click(page, "New rule");
-  await panel("Rules").getByLabel("Name").fill("backlog");
+  await panel("Rules").getByLabel("Name", { exact: true }).fill("backlog");
   await page.getByLabel("Fire when").fill("app.queue > > 5");
   await page.getByText("column 13").waitFor();
   await page.getByLabel("Fire when").fill("app.queue > 5");

@@ -5,6 +5,7 @@ import { createServer } from "node:http";
 /** The lists that have items for each node, by endpoint. "" is the response itself. */
 const LISTS = {
   alerts: ["alerts"],
+  "alerts/search": ["alerts"],
   compare: ["findings"],
   config: [""],
   faults: ["faults"],
@@ -13,6 +14,7 @@ const LISTS = {
   "jobs/report": ["nodes"],
   members: [""],
   nodes: [""],
+  problems: ["problems"],
   query: ["series"],
   series: ["series"],
   services: ["instances"],

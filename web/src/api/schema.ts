@@ -36,6 +36,10 @@ export interface Responses {
       };
       unreachable: string[];
     };
+    "alerts/matchers": {
+      match: string[];
+      warnings: string[];
+    };
     "alerts/preview": {
       episodes: AlertEpisode[];
       from: number;
@@ -77,6 +81,7 @@ export interface Responses {
       error?: string | null;
       name: string;
       owner?: string | null;
+      revision?: string;
       standbys: string[];
     })[];
     "alerts/routes": {
@@ -119,6 +124,11 @@ export interface Responses {
       source: string;
       unmatched?: string | null;
     })[];
+    "alerts/search": {
+      alerts: Alert[];
+      omitted: number;
+      unreachable: string[];
+    };
     "alerts/silences": (Silence & {
       active: boolean;
       window_end: number;
@@ -425,6 +435,10 @@ export interface Responses {
       time: number;
       verdict: "ok" | "problem" | "inconclusive";
     };
+    problems: {
+      problems: Problem[];
+      warnings: string[];
+    };
     processes: ProcessesResponse;
     "processes/arguments": {
       arguments: string[];
@@ -543,6 +557,7 @@ export interface Responses {
     };
     whoami: {
       identity: string;
+      job_owner?: string | null;
       role: "viewer" | "user" | "admin";
     };
     why: {
@@ -595,6 +610,10 @@ export interface Responses {
       outcome: "reached" | "failed" | "unchecked" | "off";
       receiver: string;
     }[];
+    "alerts/receivers/save": {
+      differences?: AlertDifference[];
+      warnings: string[];
+    };
     "alerts/receivers/test": {
       error?: string | null;
       node: string;
@@ -735,6 +754,7 @@ export interface Responses {
     };
     "jobs/submit": {
       gpus: AssignedGpu[][];
+      is_impossible?: boolean;
       nodes: BestResponse;
       retry_after: number;
       state: "waiting" | "granted" | "no_room" | "cancelled";
@@ -914,6 +934,11 @@ export interface Responses {
     "sources/remove": unknown;
     "tokens/create": TokenView & {
       token?: string | null;
+    };
+    "tokens/personal": {
+      expires: number;
+      node: string;
+      token: string;
     };
     "tokens/revoke": {
       created: number;
@@ -1276,6 +1301,7 @@ export interface DashboardSummary {
 }
 export interface Dashboard {
   description?: string;
+  notes?: string[];
   range_seconds?: number | null;
   rows: DashboardRow[];
   title: string;
@@ -1290,6 +1316,7 @@ export interface DashboardRow {
 export interface DashboardPanel {
   decimals?: number | null;
   description?: string;
+  grafana?: GrafanaView | null;
   height?: number | null;
   hide_legend?: boolean;
   legend_values?: ("last" | "first" | "min" | "max" | "mean" | "sum")[];
@@ -1297,20 +1324,37 @@ export interface DashboardPanel {
   min?: number | null;
   min_interval?: string;
   nodes?: string;
+  notes?: string[];
   overrides?: PanelOverride[];
   queries: PanelQuery[];
   reduce?: "last" | "first" | "min" | "max" | "mean" | "sum";
   repeat?: string;
   scale?: number | null;
   stacked?: boolean;
+  text?: string | null;
   thresholds?: PanelThreshold[];
   title: string;
   type?: "timeseries" | "stat" | "gauge" | "bars" | "table" | "heatmap";
   unit?: string;
+  unsupported?: string[];
   value_names?: {
     [k: string]: string;
   };
   width?: number | null;
+}
+export interface GrafanaView {
+  defaults?: {
+    [k: string]: unknown;
+  };
+  max_points?: number | null;
+  options?: {
+    [k: string]: unknown;
+  };
+  overrides?: unknown[];
+  time_from?: string;
+  time_shift?: string;
+  transformations?: unknown[];
+  type: string;
 }
 export interface PanelOverride {
   colour?: string;
@@ -1325,6 +1369,8 @@ export interface PanelOverride {
 }
 export interface PanelQuery {
   expr: string;
+  format?: "series" | "table" | "heatmap";
+  id?: string;
   instant?: boolean;
   legend?: string;
   min_interval?: string;
@@ -1340,10 +1386,14 @@ export interface DashboardVariable {
   label?: string;
   multiple?: boolean;
   name: string;
+  order?: "ascending" | "descending" | "unsorted";
   query?: string;
   regex?: string;
   selected?: string[];
   title?: string;
+  value_names?: {
+    [k: string]: string;
+  };
   values?: string[];
 }
 export interface DeviceStats {
@@ -1655,6 +1705,7 @@ export interface JobOutcome {
 export interface JobPart {
   node?: string;
   outcome?: JobOutcome | null;
+  output?: string;
   state?: "finished" | "failed" | "lost" | "cancelled" | "unknown" | "waiting" | "running";
 }
 export interface JobRequest {
@@ -1709,7 +1760,9 @@ export interface OtherJob {
 export interface WaitingJob {
   detail: string;
   id: string;
+  is_blocked?: boolean;
   name: string;
+  needs?: string;
   obstacles?: ExcludedNode[];
   place: number;
   submitted: number;
@@ -1881,6 +1934,23 @@ export interface PathOverviewRow {
   forward: string;
   label: string;
   reverse: string;
+}
+export interface Problem {
+  alert?: ProblemAlert | null;
+  fault?: FaultView | null;
+  kind: string;
+  message: string;
+  node: string;
+  node_id?: string | null;
+  seconds?: number | null;
+  severity: "info" | "warning" | "critical";
+  tag: string;
+  zone?: string | null;
+}
+export interface ProblemAlert {
+  id: string;
+  name: string;
+  suppressed?: string | null;
 }
 export interface ScrapeTarget {
   labels: {
@@ -2166,6 +2236,7 @@ export interface AlertingMismatch {
   subject: string;
 }
 export interface UnsupportedFeature {
+  hides_numbers?: boolean;
   places: string[];
   problem: string;
 }

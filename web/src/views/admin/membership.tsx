@@ -3,12 +3,17 @@
 import { useState } from "preact/hooks";
 import { control, query } from "../../api/endpoints";
 import { adminKey } from "../../api/session";
+import type { Get } from "../../api/types";
 import { Command, Prose, StateMark } from "../../components";
 import { wideOnly } from "../../components/data-table";
 import { DASH, localTime } from "../../units";
 import { Action, distance, Form, Panel, useList } from "./panel";
 
+type Member = Get["members"][number];
+
 const ROWS_MAX = 100;
+
+const hasEnded = ({ state }: Member) => ["down", "stopped", "off"].includes(state ?? "");
 
 /** Says what a node has recorded, and deletes that if the user confirms. */
 async function deleteHistory(node: string) {
@@ -22,19 +27,31 @@ async function deleteHistory(node: string) {
   ];
   const period = `${localTime(log.since)} to ${localTime(log.until)}`;
   const question = `Delete what ${log.name} recorded from ${period}? This cannot be undone.`;
-  if (confirm([question, ...lost].join("\n- ")))
-    await control("history/delete", { nodes: [log.id] });
+  const effect =
+    "A rule whose window reaches into that period then starts no alert that the missing samples " +
+    "could explain, and monitoring-problem fires until the window has passed it.";
+  if (!confirm(`${[question, ...lost].join("\n- ")}\n\n${effect}`)) return undefined;
+  await control("history/delete", { nodes: [log.id] });
+  return `Deleted what ${log.name} recorded from ${period}. A node that is off deletes its copy when it returns.`;
 }
 
 export function Members() {
   const list = useList("members");
   const [filter, setFilter] = useState("");
   const [warnings, setWarnings] = useState<string[]>([]);
-  const matching = list.items?.filter((m) => `${m.name} ${m.role} ${m.state}`.includes(filter));
+  const matching = list.items?.filter(({ name, role, state }) =>
+    [name, role, state].join(" ").toLowerCase().includes(filter.trim().toLowerCase()),
+  );
   const localRole = list.items?.find((member) => member.this)?.role;
 
-  const revoke = async (node: string) =>
-    setWarnings((await control("members/revoke", { node })).warnings);
+  const revoke = async ({ id, name }: Member) => {
+    setWarnings((await control("members/revoke", { node: id })).warnings);
+    return `Revoked ${name}.`;
+  };
+  const forget = async ({ id, name }: Member) => {
+    await control("members/forget", { node: id });
+    return `Forgot ${name}. Its history is kept, and it is listed again if it starts.`;
+  };
 
   return (
     <Panel
@@ -50,22 +67,21 @@ export function Members() {
         member.synchronised === null ? DASH : member.synchronised ? "current" : "syncing",
         member.this ? (
           <span class="dim">local node</span>
-        ) : member.role === "revoked" ? (
-          <Action list={list} label="Delete history" run={() => deleteHistory(member.id)} />
         ) : (
           <>
-            <Action
-              list={list}
-              label="Revoke"
-              question={`Exclude ${member.name} from the cluster? This cannot be undone. Its history is kept.`}
-              run={() => revoke(member.id)}
-            />
-            {["down", "stopped", "off"].includes(member.state ?? "") && (
+            {member.role !== "revoked" && (
               <Action
                 list={list}
-                label="Forget"
-                run={() => control("members/forget", { node: member.id })}
+                label="Revoke"
+                question={`Exclude ${member.name} from the cluster? This cannot be undone. Its history is kept.`}
+                run={() => revoke(member)}
               />
+            )}
+            {member.role !== "revoked" && hasEnded(member) && (
+              <Action list={list} label="Forget" run={() => forget(member)} />
+            )}
+            {(member.role === "revoked" || !member.state) && (
+              <Action list={list} label="Delete history" run={() => deleteHistory(member.id)} />
             )}
           </>
         ),
@@ -86,7 +102,7 @@ export function Members() {
           list={list}
           label="Rotate gossip key"
           question="Rotate the gossip key? This revokes open invitations."
-          run={() => control("keys/rotate")}
+          run={() => control("keys/rotate").then(() => "Rotated the gossip key.")}
         />
       </form>
       {localRole === "member" && !adminKey.value && (
@@ -104,8 +120,10 @@ export function Members() {
 export function Administrators() {
   const list = useList("administrators");
   const [warnings, setWarnings] = useState<string[]>([]);
-  const revoke = async (name: string) =>
-    setWarnings((await control("administrators/revoke", { name })).warnings);
+  const revoke = async (id: string, name: string) => {
+    setWarnings((await control("administrators/revoke", { name: id })).warnings);
+    return `Revoked the key of ${name}.`;
+  };
 
   return (
     <Panel
@@ -121,7 +139,7 @@ export function Administrators() {
           list={list}
           label="Revoke"
           question={`Revoke the key of ${name}, with the tokens and keys that ${name} created? This cannot be undone.`}
-          run={() => revoke(id)}
+          run={() => revoke(id, name)}
         />,
       ]}
     >
@@ -157,7 +175,13 @@ export function Invitations() {
           .map((pair) => pair.join("="))
           .join(", ") || DASH,
         distance(expires),
-        <Action list={list} label="Revoke" run={() => control("invitations/revoke", { id })} />,
+        <Action
+          list={list}
+          label="Revoke"
+          run={() =>
+            control("invitations/revoke", { id }).then(() => `Revoked the invitation ${id}.`)
+          }
+        />,
       ]}
     >
       <Form
@@ -166,7 +190,9 @@ export function Invitations() {
         submit={async ({ ttl, reusable, admin, ephemeral }) => {
           const request = { ttl_seconds: Number(ttl), reusable: !!reusable, admin: !!admin };
           const labels: Record<string, string> = ephemeral ? { ephemeral: "true" } : {};
-          setCreated(await control("invite", { ...request, labels }));
+          const invitation = await control("invite", { ...request, labels });
+          setCreated(invitation);
+          return `Created the invitation ${invitation.id}.`;
         }}
       >
         <select name="ttl" aria-label="Invitation lifetime">

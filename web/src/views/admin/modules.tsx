@@ -18,7 +18,9 @@ export function Modules() {
 
   const edit = async ({ name, params }: Module) => {
     const text = prompt(`Parameters of ${name}`, formatParams(params));
-    if (text !== null) await control("modules/set", { name, params: parseParams(text) });
+    if (text === null || text === formatParams(params)) return undefined;
+    await control("modules/set", { name, params: parseParams(text) });
+    return `Changed the parameters of ${name}.`;
   };
 
   return (
@@ -47,14 +49,20 @@ export function Modules() {
             <Action
               list={list}
               label="Retry"
-              run={() => control("modules/set", { name: module.name })}
+              run={() =>
+                control("modules/set", { name: module.name }).then(
+                  () => `Restarted ${module.name}.`,
+                )
+              }
             />
           )}
           <Action
             list={list}
             label="Remove"
             question={`Stop ${module.name} on all nodes?`}
-            run={() => control("modules/remove", { name: module.name })}
+            run={() =>
+              control("modules/remove", { name: module.name }).then(() => `Removed ${module.name}.`)
+            }
           />
         </>,
       ]}
@@ -98,13 +106,15 @@ async function deploy(fields: Record<string, FormDataEntryValue>) {
   const file = fields.file as File;
   if (file.size > FILE_BYTES_MAX) throw new Error("the module is larger than 1 MiB");
   const bytes = new Uint8Array(await file.arrayBuffer());
-  return control("modules/deploy", {
-    name: fields.name || file.name.split(".")[0]!.toLowerCase().replaceAll("-", "_"),
+  const name = fields.name || file.name.split(".")[0]!.toLowerCase().replaceAll("-", "_");
+  await control("modules/deploy", {
+    name,
     file: btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join("")),
     nodes: fields.nodes || null,
     inputs: fields.inputs ? [fields.inputs] : [],
     params: parseParams(fields.params as string),
   });
+  return `Deployed ${name}.`;
 }
 
 function formatParams(params: Module["params"]): string {

@@ -2,7 +2,7 @@
 
 import { signal } from "@preact/signals";
 import type { ComponentChildren } from "preact";
-import { useEffect } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import type { Get } from "../../api/types";
@@ -23,20 +23,26 @@ export function useList<P extends ListPath>(
 ): List<Get[P][number]> {
   const locked = adminOnly && !mayAdminister.value;
   const list = useQuery(locked ? null : path, {}, REFRESH_MS);
+  return { items: list.data, locked, loadError: list.error, ...useChanges(list.reload) };
+}
+
+/** Runs the actions of a panel, and calls `reload` after those of any panel. */
+export function useChanges(reload: () => void) {
   const { run, busy, error } = useAction();
+  const [done, setDone] = useState<string>();
   useEffect(() => {
-    if (actions.value > 0) list.reload();
+    if (actions.value > 0) reload();
   }, [actions.value]);
 
-  return {
-    items: list.data,
-    locked,
-    busy,
-    loadError: list.error,
-    error,
-    run: (action: () => Promise<unknown>) => run(action).finally(() => actions.value++),
+  const change = (action: Change) => {
+    setDone(undefined);
+    return run(async () => setDone(await action())).finally(() => actions.value++);
   };
+  return { busy, error, done, run: change };
 }
+
+/** Changes something, and resolves to a sentence that says what it did, unless the user declined. */
+type Change = () => Promise<string | undefined>;
 
 interface List<T> {
   items: T[] | undefined;
@@ -45,7 +51,9 @@ interface List<T> {
   loadError: string | undefined;
   /** The error of the last action. */
   error: string | undefined;
-  run(action: () => Promise<unknown>): Promise<boolean>;
+  /** What the last action did. */
+  done: string | undefined;
+  run(action: Change): Promise<boolean>;
 }
 
 export function Panel<T>(props: {
@@ -56,7 +64,7 @@ export function Panel<T>(props: {
   empty: string;
   children?: ComponentChildren;
 }) {
-  const { items, locked, loadError, error } = props.list;
+  const { items, locked, loadError, error, done } = props.list;
   const hidesActions = props.columns.at(-1) === "Actions" && !mayAdminister.value;
   const shown = <C,>(cells: C[]) => (hidesActions ? cells.slice(0, -1) : cells);
   return (
@@ -67,6 +75,9 @@ export function Panel<T>(props: {
       {locked && <p class="dim">Sign in as an admin to see this.</p>}
       {items?.length === 0 && <p class="dim">{props.empty}</p>}
       {props.children}
+      <div class="ok" role="status">
+        {done}
+      </div>
       <div class="field-error" role="alert">
         {error && <Prose text={error} />}
       </div>
@@ -77,7 +88,7 @@ export function Panel<T>(props: {
 export function Form<T>(props: {
   list: List<T>;
   label: string;
-  submit: (fields: Record<string, FormDataEntryValue>) => Promise<unknown>;
+  submit: (fields: Record<string, FormDataEntryValue>) => Promise<string>;
   children: ComponentChildren;
 }) {
   const submit = async (form: HTMLFormElement) => {
@@ -100,12 +111,7 @@ export function Form<T>(props: {
   );
 }
 
-export function Action<T>(props: {
-  list: List<T>;
-  label: string;
-  question?: string;
-  run: () => Promise<unknown>;
-}) {
+export function Action<T>(props: { list: List<T>; label: string; question?: string; run: Change }) {
   const onClick = () => {
     if (!props.question || confirm(props.question)) void props.list.run(props.run);
   };

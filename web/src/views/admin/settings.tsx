@@ -9,6 +9,9 @@ const OPTIONS = ["labels.", "collector_periods.", "without_collectors", "cpu_bud
 /** More nodes than this are shown as a count. */
 const NAMES_MAX = 4;
 
+const describeNodes = (nodes: string[]) =>
+  nodes.length > NAMES_MAX ? `${nodes.length} nodes` : nodes.join(", ");
+
 export function Drains() {
   const list = useList("drains");
   return (
@@ -22,7 +25,11 @@ export function Drains() {
         reason,
         until ? distance(until) : DASH,
         silenced_until ? `silenced for ${distance(silenced_until)}` : "continue",
-        <Action list={list} label="Undrain" run={() => control("undrain", { nodes: node })} />,
+        <Action
+          list={list}
+          label="Undrain"
+          run={() => control("undrain", { nodes: node }).then(() => `Undrained ${node}.`)}
+        />,
       ]}
     >
       <Form
@@ -33,7 +40,7 @@ export function Drains() {
             ...fields,
             seconds: Number(fields.seconds) || null,
             silence_seconds: Number(fields.silence_seconds) || null,
-          })
+          }).then((nodes) => `Drained ${describeNodes(nodes)}.`)
         }
       >
         <input name="nodes" aria-label="Nodes to drain" placeholder="Nodes" required />
@@ -64,19 +71,25 @@ export function Overrides() {
       row={({ key, value, nodes }) => [
         <code>{key}</code>,
         value,
-        nodes && nodes.length > NAMES_MAX ? `${nodes.length} nodes` : (nodes?.join(", ") ?? "all"),
+        nodes ? describeNodes(nodes) : "all",
         <Action
           list={list}
           label="Unset"
           question={nodes ? undefined : `Remove every override of ${key}?`}
-          run={() => control("config/set", { key, nodes: nodes?.join(",") })}
+          run={() =>
+            control("config/set", { key, nodes: nodes?.join(",") }).then(() => `Unset ${key}.`)
+          }
         />,
       ]}
     >
       <Form
         list={list}
         label="Set"
-        submit={(fields) => control("config/set", { ...fields, nodes: fields.nodes || null })}
+        submit={(fields) =>
+          control("config/set", { ...fields, nodes: fields.nodes || null }).then(
+            () => `Set ${fields.key}.`,
+          )
+        }
       >
         <input name="key" aria-label="Option" placeholder="Option" list="config-options" required />
         <datalist id="config-options">

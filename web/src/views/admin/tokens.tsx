@@ -16,6 +16,7 @@ export function Tokens() {
   const revoke = async (name: string) => {
     await control("tokens/revoke", { name });
     if (created?.name === name) setCreated(undefined);
+    return `Revoked the token ${name}.`;
   };
 
   return (
@@ -43,6 +44,7 @@ export function Tokens() {
         submit={async ({ name, role, days }) => {
           const request = { name, role, ttl_seconds: Number(days) * 86_400 || null };
           setCreated(await control("tokens/create", request));
+          return `Created the token ${name}.`;
         }}
       >
         <input name="name" aria-label="Token name" placeholder="Name" required />

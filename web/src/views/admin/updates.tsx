@@ -1,8 +1,8 @@
 // The panel for the versions of the nodes and the latest rollout.
 
-import { control, useAction, useQuery } from "../../api/endpoints";
+import { control, useQuery } from "../../api/endpoints";
 import { DASH } from "../../units";
-import { Action, distance, Form, Panel } from "./panel";
+import { Action, distance, Form, Panel, useChanges } from "./panel";
 
 const REFRESH_MS = 2_000;
 const STATE_CLASSES: Record<string, string> = {
@@ -14,15 +14,12 @@ const STATE_CLASSES: Record<string, string> = {
 
 export function Updates() {
   const { data, error, reload } = useQuery("updates", {}, REFRESH_MS);
-  const action = useAction();
   const enabled = data?.nodes.some(({ state }) => state !== "disabled");
   const list = {
     items: data && (enabled ? data.nodes : []),
     locked: false,
-    busy: action.busy,
     loadError: error,
-    error: action.error,
-    run: (request: () => Promise<unknown>) => action.run(request).finally(reload),
+    ...useChanges(reload),
   };
   const rollout = data?.rollout;
 
@@ -44,7 +41,11 @@ export function Updates() {
           Rollout of {rollout.version} by {rollout.author}, {distance(rollout.started)} ago:{" "}
           <strong>{rollout.state}</strong>, {rollout.done} of {rollout.total} nodes done.{" "}
           {rollout.state === "running" && (
-            <Action list={list} label="Cancel rollout" run={() => control("updates/cancel")} />
+            <Action
+              list={list}
+              label="Cancel rollout"
+              run={() => control("updates/cancel").then(() => "Cancelled the rollout.")}
+            />
           )}
         </p>
       )}
@@ -58,7 +59,11 @@ export function Updates() {
       )}
       {data?.available && <p>Version {data.available} is available.</p>}
       {enabled && rollout?.state !== "running" && (
-        <Form list={list} label="Roll out" submit={(fields) => control("updates/apply", fields)}>
+        <Form
+          list={list}
+          label="Roll out"
+          submit={(fields) => control("updates/apply", fields).then(() => "Started the rollout.")}
+        >
           <input
             name="url"
             aria-label="Release URL"

@@ -1,7 +1,7 @@
 // The current alerts, in groups, with a filter for their labels.
 
 import { useState } from "preact/hooks";
-import { daemonTime, errorMessage } from "../../api/client";
+import { daemonTime } from "../../api/client";
 import { useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import type { Alert } from "../../api/types";
@@ -12,9 +12,11 @@ import { Prose, Status, Unanswered } from "../../components";
 import { route, setQuery } from "../../dom";
 import * as u from "../../units";
 import { chartUrl, type Labels, REFRESH_MS, type Rule, storyUrl } from "./api";
-import { matcher, parseFilter } from "./filter";
+import { matcher } from "./filter";
+import { type Outcome, OutcomeNote, useSettled } from "./form";
 import { SilenceForm } from "./silences";
 
+const TYPING_PAUSE_MS = 250;
 const GROUPS_MAX = 100;
 const PAGE_ROWS = 20;
 /** With more alerts than this, groups of several start closed, so that all groups are in view. */
@@ -42,16 +44,16 @@ const labelsOf = ({ name, severity, labels }: Alert): Labels => ({
 });
 
 export function Active() {
-  const { data, ...status } = useQuery("alerts", {}, REFRESH_MS);
-  const all = data?.alerts ?? [];
-  const rules = useQuery(all.length ? "alerts/rules" : null, {}, 5 * REFRESH_MS).data ?? [];
+  const filter = useSettled(currentFilter(), TYPING_PAUSE_MS);
+  const { data, ...status } = useQuery("alerts/search", { filter }, REFRESH_MS);
+  const alerts = data?.alerts ?? [];
+  const rules = useQuery("alerts/rules", {}, 5 * REFRESH_MS).data ?? [];
   const groupBy = route.value.query.get("group") ?? "alertname";
-  const { alerts, error } = applyFilter(all, currentFilter());
   const groups = group(alerts, groupBy);
   const names = new Set([
     groupBy,
     "alertname",
-    ...all.flatMap((one) => Object.keys(labelsOf(one))),
+    ...alerts.flatMap((one) => Object.keys(labelsOf(one))),
   ]);
 
   return (
@@ -61,7 +63,7 @@ export function Active() {
           id="filter"
           type="search"
           aria-label="Filter alerts"
-          aria-invalid={!!error}
+          aria-invalid={!!filter && !data && !!status.error}
           placeholder='Filter, such as severity=critical instance=~"gpu.*"'
           value={currentFilter()}
           onInput={(event) => setParameter("filter", event.currentTarget.value)}
@@ -77,12 +79,12 @@ export function Active() {
             ))}
           </select>
         </label>
-        {all.length > 0 && <p class="dim">{describeCounts(alerts, all.length)}</p>}
+        {data && <p class="dim">{describeCounts(alerts, data.omitted)}</p>}
       </div>
-      <Status loading={status.loading} error={status.error ?? error} />
+      <Status {...status} />
       <Unanswered nodes={data?.unreachable} />
-      {data && !error && alerts.length === 0 && (
-        <p class="dim">{all.length ? "No alert matches the filter." : "No alerts."}</p>
+      {data && alerts.length === 0 && (
+        <p class="dim">{data.omitted ? "No alert matches the filter." : "No alerts."}</p>
       )}
       {groups.slice(0, GROUPS_MAX).map(([value, members]) => (
         <Group
@@ -102,15 +104,6 @@ export function Active() {
   );
 }
 
-function applyFilter(all: Alert[], text: string): { alerts: Alert[]; error?: string } {
-  try {
-    const accepts = parseFilter(text);
-    return { alerts: all.filter((alert) => accepts(labelsOf(alert), alert.message)) };
-  } catch (e) {
-    return { alerts: [], error: errorMessage(e) };
-  }
-}
-
 const urgency = (alert: Alert) =>
   needsAttention(alert) ? LEVELS.indexOf(alert.severity) : LEVELS.length;
 
@@ -127,14 +120,14 @@ function group(alerts: Alert[], label: string): [string, Alert[]][] {
   return [...groups];
 }
 
-function describeCounts(alerts: Alert[], total: number): string {
+function describeCounts(alerts: Alert[], omitted: number): string {
   const pending = alerts.filter(({ state }) => state === "pending").length;
   const firing = alerts.filter(needsAttention).length;
   const counts = {
     firing,
     pending,
     muted: alerts.length - firing - pending,
-    "filtered out": total - alerts.length,
+    "filtered out": omitted,
   };
   const known = Object.entries(counts).filter(([, count]) => count > 0);
   return known.map(([state, count]) => `${u.integer(count)} ${state}`).join(", ");
@@ -199,6 +192,11 @@ function substituteHeadline(alert: Alert, rules: Rule[]): string | undefined {
 function Row({ alert, rules }: { alert: Alert; rules: Rule[] }) {
   const headline = substituteHeadline(alert, rules);
   const [silencing, setSilencing] = useState(false);
+  const [outcome, setOutcome] = useState<Outcome>();
+  const onSilenced = (outcome: Outcome) => {
+    setSilencing(false);
+    setOutcome(outcome);
+  };
   const diagnosis = diagnosisUrl(alert);
   const runbook = runbookUrl(alert);
   const age = u.seconds(Math.max(1, daemonTime() - alert.since));
@@ -226,7 +224,8 @@ function Row({ alert, rules }: { alert: Alert; rules: Rule[] }) {
           <LabelButtons labels={alert.labels} />
           <Evidence alert={alert} />
         </details>
-        {silencing && <SilenceForm labels={alert.labels} onDone={() => setSilencing(false)} />}
+        {silencing && <SilenceForm labels={alert.labels} onDone={onSilenced} />}
+        {outcome && <OutcomeNote outcome={outcome} />}
       </div>
       <div class="alert-buttons">
         {runbook && (

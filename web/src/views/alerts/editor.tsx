@@ -1,140 +1,113 @@
-// The rule editor, which replays the rule over history as the user types.
+// The form of an alerting or recording rule.
 
-import { useEffect, useState } from "preact/hooks";
-import { control, useAction, useQuery } from "../../api/endpoints";
-import { Prose } from "../../components";
+import { control, query } from "../../api/endpoints";
 import { QueryInput } from "../../components/query-input";
-import * as u from "../../units";
-import { chartUrl, type Preview, type Rule, SEVERITIES, type Severity } from "./api";
+import { type Rule, SEVERITIES, type Severity } from "./api";
+import { FormError, type Outcome, useForm } from "./form";
+import { RulePreview } from "./preview";
+import { type Pairs, ruleFields, ruleRequest, withLabels, withSeverity } from "./rule-fields";
 
-const TYPING_PAUSE_MS = 600;
-const TIMELINES_MAX = 20;
-const PERIODS = ["10m", "1h", "6h", "1d", "7d"];
+/** Edits `rule`, or else a new rule. */
+export function Editor(props: { rule?: Rule; onClose: (outcome?: Outcome) => void }) {
+  const { stored, fields, edit, submit, busy, error } = useForm({
+    stored: props.rule,
+    fieldsOf: ruleFields,
+    fetch: async () => (await query("alerts/rules")).find(({ name }) => name === props.rule?.name),
+    async save(rule, edits) {
+      const request = ruleRequest(rule, edits);
+      const { warnings, differences } = await control("alerts/apply", request);
+      const [name] = Object.keys(request.rules);
+      const text = differences?.length
+        ? `Saved the rule ${name}.`
+        : `The rule ${name} is unchanged.`;
+      props.onClose({ text, warnings });
+    },
+  });
 
-export const NEW_RULE: Rule = {
-  name: "",
-  source: "custom",
-  when: "",
-  for: 0,
-  clear: null,
-  severity: "warning",
-  message: null,
-  advice: "",
-  enabled: true,
-};
-
-/** Formats seconds without rounding, so that saving a rule does not change them. */
-export const exactDuration = (seconds: number) =>
-  seconds > 0 && seconds % 60 === 0 ? `${seconds / 60}m` : `${seconds}s`;
-
-export function Editor(props: {
-  rule: Rule;
-  taken: string[];
-  onClose: (warnings?: string[]) => void;
-}) {
-  const [draft, setDraft] = useState({ ...props.rule, for: exactDuration(props.rule.for ?? 0) });
-  const [last, setLast] = useState("1h");
-  const { run, busy, error } = useAction();
-
-  const condition = { when: draft.when, for: draft.for || "0s", clear: draft.clear || null };
-  const [settled, setSettled] = useState(condition);
-  useEffect(() => {
-    const timer = setTimeout(() => setSettled(condition), TYPING_PAUSE_MS);
-    return () => clearTimeout(timer);
-  }, [draft.when, draft.for, draft.clear]);
-  const preview = useQuery(settled.when ? "alerts/preview" : null, { ...settled, last });
-
-  const save = async () => {
-    const { name, source: _, error: __, unmatched: ___, notes: ____, ...fields } = draft;
-    if (props.taken.includes(name)) throw new Error(`${name} exists; choose another name.`);
-    const rule = { ...fields, ...condition, message: draft.message || null, enabled: true };
-    const change = await control("alerts/apply", { rules: { [name]: rule } });
-    props.onClose(change.warnings);
-  };
-
-  const input = (field: "name" | "for" | "message" | "advice", hint: string) => (
+  const input = (field: "name" | "for" | "record" | "interval", hint: string) => (
     <input
-      value={draft[field] ?? ""}
+      value={fields[field]}
       placeholder={hint}
       spellcheck={false}
-      required={field === "name"}
-      readOnly={field === "name" && props.rule !== NEW_RULE}
-      onInput={({ currentTarget: { value } }) => setDraft((old) => ({ ...old, [field]: value }))}
+      required={field === "name" || field === "record"}
+      readOnly={field === "name" && !!stored}
+      onInput={(event) => edit({ [field]: event.currentTarget.value })}
     />
   );
-  const query = (field: "when" | "clear", label: string, hint: string) => (
+  /** A text that defaults to an annotation. */
+  const text = (field: "message" | "advice", annotation: string) => (
+    <textarea
+      rows={1}
+      value={fields[field]}
+      placeholder={fields.annotations.find(([name]) => name === annotation)?.[1] ?? ""}
+      onInput={(event) => edit({ [field]: event.currentTarget.value })}
+    />
+  );
+  const expression = (field: "when" | "clear", label: string, hint: string) => (
     <label class="half">
       {label}
       <QueryInput
         label={label}
-        value={draft[field] ?? ""}
+        value={fields[field]}
         placeholder={hint}
-        onInput={(text) => setDraft((old) => ({ ...old, [field]: text }))}
+        onInput={(text) => edit({ [field]: text })}
       />
     </label>
   );
 
   return (
-    <form
-      class="alert-form alert-editor"
-      aria-label="Rule editor"
-      onSubmit={(event) => {
-        event.preventDefault();
-        void run(save);
-      }}
-    >
-      <label>Name {input("name", "low-memory")}</label>
-      <label>
-        Severity
-        <select
-          value={draft.severity}
-          onChange={(event) =>
-            setDraft({ ...draft, severity: event.currentTarget.value as Severity })
-          }
-        >
-          {SEVERITIES.map((severity) => (
-            <option key={severity}>{severity}</option>
-          ))}
-        </select>
-      </label>
-      <label>Must hold for {input("for", "5m")}</label>
-      {query("when", "Fire when", "avg_over_time(mem.available[5m]) < 1GiB")}
-      {query("clear", "Clear when (optional)", "")}
-      <label class="half">
-        Message (optional; can use {"{{ $labels.instance }} and {{ $valueWithUnit }}"}){" "}
-        {input("message", "")}
-      </label>
-      <label class="half">What to check (optional) {input("advice", "")}</label>
-
-      <div class="whole alert-buttons" role="group" aria-label="Preview period">
-        <h3>Preview over the last</h3>
-        {PERIODS.map((period) => (
-          <button
-            key={period}
-            type="button"
-            aria-pressed={period === last}
-            onClick={() => setLast(period)}
-          >
-            {period}
-          </button>
-        ))}
-      </div>
-      <div class="whole" role="status">
-        {preview.error && <pre class="severe">{preview.error.replace(/^rule test[,:] /, "")}</pre>}
-        {preview.data && <Timelines preview={preview.data} />}
-        {!preview.error && !preview.data && (
-          <p class="dim">
-            {draft.when
-              ? "Replaying history…"
-              : "Enter a PromQL query to see when it would have fired."}
-          </p>
-        )}
-      </div>
-      {error && (
-        <pre class="severe whole" role="alert">
-          <Prose text={error} />
-        </pre>
+    <form class="alert-form alert-editor" aria-label="Rule editor" onSubmit={submit}>
+      {stored?.imported && (
+        <p class="warn whole">
+          The next <code>peermon import</code> undoes what you change here. To keep a change, also
+          make it in the rule file that has the group {stored.group}.
+        </p>
       )}
+      <label>Name {input("name", "low-memory")}</label>
+      {stored?.record ? (
+        <>
+          <label>Metric to record {input("record", "")}</label>
+          <label>Interval {input("interval", "default")}</label>
+          {expression("when", "Query", "")}
+          <PairsField noun="label" pairs={fields.labels} onChange={(labels) => edit({ labels })} />
+        </>
+      ) : (
+        <>
+          <label>
+            Severity
+            <select
+              value={fields.severity}
+              onChange={({ currentTarget: { value } }) =>
+                edit(withSeverity(stored, fields, value as Severity))
+              }
+            >
+              {SEVERITIES.map((severity) => (
+                <option key={severity}>{severity}</option>
+              ))}
+            </select>
+          </label>
+          <label>Must hold for {input("for", "5m")}</label>
+          {expression("when", "Fire when", "avg_over_time(mem.available[5m]) < 1GiB")}
+          {expression("clear", "Clear when (optional)", "")}
+          <label class="half">
+            Message (optional; can use {"{{ $labels.instance }} and {{ $valueWithUnit }}"})
+            {text("message", "summary")}
+          </label>
+          <label class="half">What to check (optional) {text("advice", "description")}</label>
+          <PairsField
+            noun="label"
+            pairs={fields.labels}
+            onChange={(labels) => edit(withLabels(fields, labels))}
+          />
+          <PairsField
+            noun="annotation"
+            pairs={fields.annotations}
+            onChange={(annotations) => edit({ annotations })}
+          />
+          <RulePreview fields={fields} />
+        </>
+      )}
+      <FormError error={error} />
       <div class="whole alert-buttons">
         <button type="submit" disabled={busy}>
           Save rule
@@ -142,48 +115,57 @@ export function Editor(props: {
         <button type="button" onClick={() => props.onClose()}>
           Cancel
         </button>
+        <label class="alert-switch">
+          <input
+            type="checkbox"
+            checked={fields.enabled}
+            onChange={(event) => edit({ enabled: event.currentTarget.checked })}
+          />
+          Enabled
+        </label>
       </div>
     </form>
   );
 }
 
-/** Draws one bar per node, with the periods in which the rule would have been firing. */
-function Timelines({ preview: { from, to, episodes, warnings } }: { preview: Preview }) {
-  const firstByNode = new Map([...episodes].reverse().map(({ alert }) => [alert.node, alert]));
-  const rows = [...firstByNode.values()].sort((a, b) => a.node.localeCompare(b.node));
-  const share = (seconds: number) => `${(100 * seconds) / (to - from)}%`;
-  const times = episodes.length === 1 ? "once" : `${episodes.length} times`;
+function PairsField(props: {
+  noun: "label" | "annotation";
+  pairs: Pairs;
+  onChange: (pairs: Pairs) => void;
+}) {
+  const { noun, pairs, onChange } = props;
   return (
-    <>
-      <p>
-        The rule would {episodes.length ? `have fired ${times}` : "not have fired"} since{" "}
-        {u.localTime(from)}.
-      </p>
-      {rows.slice(0, TIMELINES_MAX).map((first) => (
-        <div class="alert-timeline" key={first.node}>
-          <a href={chartUrl(first)}>{first.node || "cluster"}</a>
-          <div>
-            {episodes
-              .filter(({ alert }) => alert.node === first.node)
-              .map(({ fired, resolved, alert }) => (
-                <i
-                  key={`${alert.id} ${fired}`}
-                  title={`${u.localTime(fired)}: ${alert.message}`}
-                  style={{
-                    right: share(to - (resolved ?? to)),
-                    width: share((resolved ?? to) - fired),
-                  }}
-                />
-              ))}
-          </div>
+    <fieldset class="half alert-pairs">
+      <legend>{noun === "label" ? "Labels" : "Annotations"}</legend>
+      {pairs.map(([name, value], index) => (
+        <div key={index}>
+          <input
+            aria-label={`Key of ${noun} ${index + 1}`}
+            placeholder="name"
+            spellcheck={false}
+            value={name}
+            onInput={(event) => onChange(pairs.with(index, [event.currentTarget.value, value]))}
+          />
+          <textarea
+            aria-label={`Value of ${noun} ${name || index + 1}`}
+            placeholder="value"
+            rows={1}
+            spellcheck={false}
+            value={value}
+            onInput={(event) => onChange(pairs.with(index, [name, event.currentTarget.value]))}
+          />
+          <button
+            type="button"
+            aria-label={`Remove ${noun} ${name || index + 1}`}
+            onClick={() => onChange(pairs.toSpliced(index, 1))}
+          >
+            ✕
+          </button>
         </div>
       ))}
-      {rows.length > TIMELINES_MAX && <p class="dim">{rows.length - TIMELINES_MAX} more nodes</p>}
-      {warnings.map((warning) => (
-        <p class="warn" key={warning}>
-          Note: <Prose text={warning} />
-        </p>
-      ))}
-    </>
+      <button type="button" onClick={() => onChange([...pairs, ["", ""]])}>
+        Add {noun}
+      </button>
+    </fieldset>
   );
 }

@@ -1,11 +1,12 @@
-// Adding and replacing a receiver.
+// The form of a receiver.
 
-import { useState } from "preact/hooks";
-import { control, useAction } from "../../api/endpoints";
-import { Prose } from "../../components";
-import { type Receiver, SEVERITIES } from "./api";
+import { control, query } from "../../api/endpoints";
+import { type Receiver, SEVERITIES, type Severity } from "./api";
+import { FormError, type Outcome, useForm } from "./form";
+import { type ReceiverFields, receiverFields, receiverRequest } from "./receiver-fields";
 
 type Kind = Receiver["kind"];
+type TextField = Exclude<keyof ReceiverFields, "kind" | "severity" | "record_only">;
 
 /** The name of each kind, and an example of its target. */
 const KINDS: Record<Kind, [string, string]> = {
@@ -29,60 +30,55 @@ const TARGET_NAMES: Partial<Record<Kind, string>> = {
   telegram: "Token",
 };
 
-export function ReceiverForm(props: {
-  receiver?: Receiver;
-  taken?: string[];
-  onSaved: (warnings: string[]) => void;
-}) {
-  const old = props.receiver;
-  const [kind, setKind] = useState<Kind>(old?.kind ?? "webhook");
-  const [severity, setSeverity] = useState<string>(old?.routing?.severity ?? "info");
-  const { run, busy, error } = useAction();
-  // The daemon never returns a whole URL, because any part of it can be secret.
-  const isTargetKnown = old?.kind === "command" || old?.target.startsWith("secret:");
+/** Edits `receiver`, or else a new receiver. */
+export function ReceiverForm(props: { receiver?: Receiver; onClose: (outcome?: Outcome) => void }) {
+  const { stored, fields, edit, submit, busy, error } = useForm({
+    stored: props.receiver,
+    fieldsOf: receiverFields,
+    fetch: async () =>
+      (await query("alerts/receivers")).find(({ name }) => name === props.receiver?.name),
+    async save(receiver, edits) {
+      const request = receiverRequest(receiver, edits);
+      const { warnings, differences } = await control("alerts/receivers/save", request);
+      const text = differences?.length
+        ? `Saved the receiver ${request.name}.`
+        : `The receiver ${request.name} is unchanged.`;
+      props.onClose({ text, warnings });
+    },
+  });
+  const { kind } = fields;
+  const routedAs = stored?.routing?.routed_as;
+  const keepsTarget = !!stored && !receiverFields(stored).target;
+  const hidden = Object.keys({ ...stored?.http_config, ...stored?.options });
 
-  const save = async (form: HTMLFormElement) => {
-    const data = new FormData(form);
-    const field = (name: string) => ((data.get(name) as string | null) ?? "").trim();
-    const name = field("name");
-    if (props.taken?.includes(name)) throw new Error(`${name} exists; choose another name.`);
-    const receiver = {
-      kind,
-      target: field("target"),
-      to: splitList(field("to")),
-      from: field("from") || null,
-      options: kind === "telegram" ? { chat_id: Number(field("chat")) } : {},
-      nodes: field("nodes") || null,
-      // The page may come from another node than the one that has the receiver.
-      home: old && hostOf(old.target) === hostOf(field("target")) ? old.home : undefined,
-      link: field("link") || null,
-      routing: {
-        // A group is one incident in PagerDuty, so each alert gets its own.
-        ...(old ? old.routing : kind === "pagerduty" && { group_by: ["..."] }),
-        severity,
-        match: [field("match")],
-        // The default interval depends on the kind.
-        repeat: kind === old?.kind ? old.routing?.repeat : undefined,
-      },
-    };
-    props.onSaved((await control("alerts/apply", { receivers: { [name]: receiver } })).warnings);
-  };
+  const input = (field: TextField, placeholder: string, required = false) => (
+    <input
+      value={fields[field]}
+      placeholder={placeholder}
+      required={required}
+      readOnly={field === "name" && !!stored}
+      autocomplete="off"
+      spellcheck={false}
+      onInput={(event) => edit({ [field]: event.currentTarget.value })}
+    />
+  );
 
   return (
-    <form
-      class="alert-form alert-editor"
-      aria-label="Receiver editor"
-      onSubmit={(event) => {
-        event.preventDefault();
-        void run(() => save(event.currentTarget));
-      }}
-    >
-      <label>
-        Name <input name="name" defaultValue={old?.name} readOnly={!!old} required />
-      </label>
+    <form class="alert-form alert-editor" aria-label="Receiver editor" onSubmit={submit}>
+      {stored?.imported && (
+        <p class="warn whole">
+          The next <code>peermon import</code> undoes what you change here. To keep a change, also
+          make it in Alertmanager's file.
+        </p>
+      )}
+      <label>Name {input("name", "", true)}</label>
       <label>
         Kind
-        <select value={kind} onChange={(event) => setKind(event.currentTarget.value as Kind)}>
+        <select
+          value={kind}
+          disabled={!!stored}
+          onChange={(event) => edit({ kind: event.currentTarget.value as Kind })}
+        >
           {Object.entries(KINDS).map(([value, [label]]) => (
             <option key={value} value={value}>
               {label}
@@ -92,69 +88,62 @@ export function ReceiverForm(props: {
       </label>
       <label class="half">
         {TARGET_NAMES[kind] ?? "URL"}
-        {old && !isTargetKnown && " (enter it again; it is stored encrypted)"}
-        <input
-          name="target"
-          defaultValue={isTargetKnown ? old?.target : ""}
-          placeholder={KINDS[kind][1]}
-          autocomplete="off"
-          required
-        />
+        {keepsTarget && " (secret; leave it empty to keep it)"}
+        {input("target", keepsTarget ? "unchanged" : KINDS[kind][1], !keepsTarget)}
       </label>
       {kind === "smtp" && (
         <>
-          <label>
-            Recipients <input name="to" defaultValue={old?.to?.join(", ")} required />
-          </label>
-          <label>
-            Sender (optional) <input name="from" defaultValue={old?.from ?? ""} />
-          </label>
+          <label>Recipients {input("to", "", true)}</label>
+          <label>Sender (optional) {input("from", "")}</label>
         </>
       )}
       {kind === "telegram" && (
-        <label>
-          Chat ID <input name="chat" type="number" required />
-        </label>
+        <label>Chat ID {input("chat", stored ? "unchanged" : "", !stored)}</label>
       )}
-      <label>
-        Lowest severity
-        <select value={severity} onChange={(event) => setSeverity(event.currentTarget.value)}>
-          {SEVERITIES.map((name) => (
-            <option key={name}>{name}</option>
-          ))}
-        </select>
-      </label>
-      <label>
-        Only with labels
-        <input
-          name="match"
-          defaultValue={old?.routing?.match?.join(", ")}
-          placeholder="team=storage, job!=test"
-        />
-      </label>
-      <label>
-        Sending nodes <input name="nodes" defaultValue={old?.nodes ?? ""} placeholder="all" />
-      </label>
-      <label>
-        Address in links{" "}
-        <input name="link" defaultValue={old?.link ?? ""} placeholder="automatic" />
-      </label>
-      <div class="whole">
+      {!routedAs && kind !== "heartbeat" && (
+        <>
+          <label>
+            Lowest severity
+            <select
+              value={fields.severity}
+              onChange={(event) => edit({ severity: event.currentTarget.value as Severity })}
+            >
+              {SEVERITIES.map((name) => (
+                <option key={name}>{name}</option>
+              ))}
+            </select>
+          </label>
+          <label>Only with labels {input("match", "team=storage, job!=test")}</label>
+        </>
+      )}
+      <label>Sending nodes {input("nodes", "all")}</label>
+      <label>Address in links {input("link", "automatic")}</label>
+      {routedAs && (
+        <p class="dim whole">
+          It gets what the <a href="#/alerts/routes">routes</a> send to {routedAs}. To change those,
+          edit Alertmanager's file and import it again.
+        </p>
+      )}
+      {hidden.length > 0 && (
+        <p class="dim whole">It keeps these settings, which are not shown: {hidden.join(", ")}.</p>
+      )}
+      <FormError error={error} />
+      <div class="whole alert-buttons">
         <button type="submit" disabled={busy}>
           Save receiver
         </button>
+        <button type="button" onClick={() => props.onClose()}>
+          Cancel
+        </button>
+        <label class="alert-switch">
+          <input
+            type="checkbox"
+            checked={fields.record_only}
+            onChange={(event) => edit({ record_only: event.currentTarget.checked })}
+          />
+          Only record messages, and send none
+        </label>
       </div>
-      {error && (
-        <p class="severe whole" role="alert">
-          <Prose text={error} />
-        </p>
-      )}
     </form>
   );
-}
-
-const splitList = (text: string) => text.split(/\s*,\s*/).filter(Boolean);
-
-function hostOf(url: string): string | undefined {
-  return /:\/\/(?:[^/]*@)?(\[.*?\]|[^/:?]+)/.exec(url)?.[1];
 }

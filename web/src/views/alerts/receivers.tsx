@@ -5,17 +5,20 @@ import { control, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import { Prose, Status } from "../../components";
 import { REFRESH_MS, type Receiver } from "./api";
+import { type Outcome, OutcomeNote } from "./form";
 import { ReceiverForm } from "./receiver-form";
-import { Warnings } from "./warnings";
 
 export function Receivers() {
   const { data, reload, ...status } = useQuery("alerts/receivers", {}, REFRESH_MS);
   const [adding, setAdding] = useState(false);
-  const [warnings, setWarnings] = useState<string[]>([]);
-  const onChange = (warnings: string[]) => {
-    setWarnings(warnings);
-    setAdding(false);
+  const [outcome, setOutcome] = useState<Outcome>();
+  const report = (outcome?: Outcome) => {
+    setOutcome(outcome);
     reload();
+  };
+  const closeNew = (outcome?: Outcome) => {
+    setAdding(false);
+    report(outcome);
   };
   return (
     <section class="panel" aria-label="Receivers">
@@ -28,23 +31,24 @@ export function Receivers() {
         )}
       </div>
       <Status {...status} />
-      <Warnings warnings={warnings} />
-      {adding && <ReceiverForm taken={data?.map(({ name }) => name)} onSaved={onChange} />}
+      <OutcomeNote outcome={outcome} />
+      {adding && <ReceiverForm onClose={closeNew} />}
       {data?.length === 0 && <p class="warn">Nobody is notified of alerts yet.</p>}
       <ul>
         {data?.map((receiver) => (
-          <Row key={receiver.name} receiver={receiver} onChange={onChange} />
+          <Row key={receiver.name} receiver={receiver} all={data} report={report} />
         ))}
       </ul>
     </section>
   );
 }
 
-function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void }) {
-  const { receiver, onChange } = props;
-  const { name, kind, target, owner, standbys, routing } = receiver;
+function Row(props: { receiver: Receiver; all: Receiver[]; report: (outcome?: Outcome) => void }) {
+  const { receiver, report } = props;
+  const { name, kind, target, owner, standbys, routing, revision } = receiver;
   const { run, busy, error } = useAction();
-  const [success, setSuccess] = useState("");
+  /** The last action, whose result says nothing about another revision. */
+  const [last, setLast] = useState<{ revision: string | undefined; success?: string }>();
   const [editing, setEditing] = useState(false);
 
   const test = async () => {
@@ -59,23 +63,25 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
     const texts = failures.map(({ nodes, detail }) => `${nodes.join(", ") || name}: ${detail}`);
     if (texts.length > 0) throw new Error(texts.join("; "));
   };
-  const attempt = (action: () => Promise<void>, text: string) => () =>
-    run(action).then((hasSucceeded) => setSuccess(hasSucceeded ? text : ""));
-  const remove = async () => {
-    if (!confirm(`Remove the receiver ${name}? It will get no more alerts.`)) return;
-    await control("alerts/remove", { kind: "receiver", name });
-    onChange([]);
+  const attempt = (action: () => Promise<void>, success?: string) => async () => {
+    setLast({ revision });
+    if (await run(action)) setLast({ revision, success });
   };
-  const onSaved = (warnings: string[]) => {
+  const remove = async () => {
+    if (!confirm(removalQuestion(receiver, props.all))) return;
+    await control("alerts/remove", { kind: "receiver", name });
+    report({ text: `Removed the receiver ${name}.` });
+  };
+  const close = (outcome?: Outcome) => {
     setEditing(false);
-    onChange(warnings);
+    if (outcome) setLast(undefined);
+    report(outcome);
   };
 
-  // The form would lose these settings, which the daemon does not show.
-  const hidden = Object.keys({ ...receiver.http_config, ...receiver.options });
-  const fitsForm = !routing?.routed_as && hidden.every((name) => name === "chat_id");
-  const problem = error ?? receiver.error ?? (owner ? null : "No node that may send is up.");
+  const result = last?.revision === revision ? { success: last?.success, error } : {};
+  const problem = result.error ?? receiver.error ?? (owner ? null : "No node that may send is up.");
   const details = [
+    receiver.imported && "imported",
     routing?.severity !== "info" && `${routing?.severity} or worse`,
     routing?.match?.join(", "),
     routing?.routed_as && `gets the routes to ${routing.routed_as}`,
@@ -89,7 +95,7 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
         <b>{name}</b> {kind} <code>{target}</code> {receiver.to?.join(", ")}
         <p class="dim">{details.filter(Boolean).join(" · ")}</p>
         <p role="status">
-          <span class="ok">{success}</span>{" "}
+          <span class="ok">{result.success}</span>{" "}
           <span class="severe">{problem && <Prose text={problem} />}</span>
         </p>
       </div>
@@ -109,17 +115,27 @@ function Row(props: { receiver: Receiver; onChange: (warnings: string[]) => void
           >
             Check senders
           </button>
-          {fitsForm && (
-            <button type="button" aria-pressed={editing} onClick={() => setEditing(!editing)}>
-              Edit
-            </button>
-          )}
-          <button type="button" disabled={busy} onClick={() => run(remove)}>
+          <button type="button" aria-pressed={editing} onClick={() => setEditing(!editing)}>
+            Edit
+          </button>
+          <button type="button" disabled={busy} onClick={attempt(remove)}>
             Remove
           </button>
         </div>
       )}
-      {editing && <ReceiverForm receiver={receiver} onSaved={onSaved} />}
+      {editing && <ReceiverForm receiver={receiver} onClose={close} />}
     </li>
   );
+}
+
+function removalQuestion({ name, routing, imported }: Receiver, all: Receiver[]): string {
+  const routedAs = routing?.routed_as;
+  const isLast = all.filter((one) => one.routing?.routed_as === routedAs).length === 1;
+  return [
+    `Remove the receiver ${name}? It will get no more alerts.`,
+    routedAs && isLast && `The routes to ${routedAs} will then discard their alerts.`,
+    imported && "The next import adds it again, unless you also remove it from its file.",
+  ]
+    .filter(Boolean)
+    .join(" ");
 }

@@ -22,7 +22,6 @@ export function Routes() {
     labels ? { labels } : {},
     ROUTES_REFRESH_MS,
   );
-  const taken = data?.routes.filter((one) => one.is_taken).map((one) => one.receiver) ?? [];
   return (
     <>
       <section class="panel" aria-label="Routes">
@@ -41,11 +40,7 @@ export function Routes() {
         </div>
         <Status {...status} />
         {data?.routes.length === 0 && <p class="dim">There is no route. Add a receiver.</p>}
-        {data?.labels && (
-          <p role="status">
-            This alert goes to <b>{taken.join(", ") || "no receiver"}</b>.
-          </p>
-        )}
+        {data?.labels && <Destination {...data} />}
         <ul>
           {data?.routes.map((one, index) => (
             <Row key={index} route={one} />
@@ -69,6 +64,19 @@ export function Routes() {
         </section>
       )}
     </>
+  );
+}
+
+function Destination({ routes, is_dropped }: Get["alerts/routes"]) {
+  const taken = routes.filter((one) => one.is_taken);
+  const receivers = new Set(taken.flatMap((one) => one.receivers));
+  const empty = new Set(taken.flatMap((one) => (one.receivers.length ? [] : one.receiver)));
+  return (
+    <p role="status">
+      This alert goes to <b>{[...receivers].join(", ") || "no receiver"}</b>.
+      {is_dropped && " Relabelling drops it."}
+      {[...empty].map((name) => ` The route to ${name} has no receiver, and discards it.`)}
+    </p>
   );
 }
 

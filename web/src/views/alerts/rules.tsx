@@ -3,39 +3,49 @@
 import { useState } from "preact/hooks";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
-import type { Alert } from "../../api/types";
 import { runbookUrl } from "../../cluster/alerts";
 import { Prose, Status } from "../../components";
-import * as u from "../../units";
 import { REFRESH_MS, type Rule } from "./api";
-import { Editor, exactDuration, NEW_RULE } from "./editor";
+import { Editor } from "./editor";
 import { matcher } from "./filter";
-import { Warnings } from "./warnings";
+import { FormError, type Outcome, OutcomeNote } from "./form";
+import { exactDuration } from "./rule-fields";
+import { alertName, fixedLabels, namesakes, stateOf } from "./rule-state";
+
+const QUERY_SHOWN_MAX = 100;
 
 export function Rules() {
   const rules = useQuery("alerts/rules", {}, 5 * REFRESH_MS);
   const alerts = useQuery("alerts", {}, REFRESH_MS).data?.alerts;
   const [search, setSearch] = useState("");
-  const [editing, setEditing] = useState<Rule>();
-  const [warnings, setWarnings] = useState<string[]>([]);
+  /** The name of the rule in the editor, which is empty for a new one. */
+  const [editing, setEditing] = useState<string>();
+  const [outcome, setOutcome] = useState<Outcome>();
   const { run, error } = useAction();
 
-  const remove = async ({ name, source }: Rule) => {
-    if (!confirm(`${VERBS[source]} the rule ${name}?`)) return;
-    await control("alerts/remove", { kind: "rule", name, reset: source === "modified" });
-    rules.reload();
+  const open = (name: string) => {
+    setOutcome(undefined);
+    setEditing(name);
   };
-  const close = (warnings: string[] = []) => {
-    setWarnings(warnings);
+  const close = (outcome?: Outcome) => {
+    setOutcome(outcome);
     setEditing(undefined);
     rules.reload();
   };
-  const names = rules.data?.map((rule) => rule.name) ?? [];
+  const remove = async ({ name, source, imported }: Rule) => {
+    const [verb, done] = REMOVALS[source]!;
+    const note = imported ? " The next import undoes this, unless you also change its file." : "";
+    if (!confirm(`${verb} the rule ${name}?${note}`)) return;
+    await control("alerts/remove", { kind: "rule", name, reset: source === "modified" });
+    setOutcome({ text: `${done} the rule ${name}.` });
+    rules.reload();
+  };
   const isWanted = (rule: Rule) =>
     `${rule.name} ${describe(rule)} ${rule.when}`.toLowerCase().includes(search.toLowerCase());
-  const rows = (rules.data ?? [])
+  const all = rules.data ?? [];
+  const rows = all
     .filter(isWanted)
-    .map((rule) => ({ rule, state: stateOf(rule, alerts) }))
+    .map((rule) => ({ rule, state: stateOf(rule, all, alerts) }))
     .sort((a, b) => a.state.rank - b.state.rank);
 
   return (
@@ -51,19 +61,15 @@ export function Rules() {
           onInput={(event) => setSearch(event.currentTarget.value)}
         />
         {mayAdminister.value && (
-          <button type="button" onClick={() => setEditing(NEW_RULE)}>
+          <button type="button" onClick={() => open("")}>
             New rule
           </button>
         )}
       </div>
       <Status {...rules} />
-      <Warnings warnings={warnings} />
-      {error && (
-        <p class="severe" role="alert">
-          <Prose text={error} />
-        </p>
-      )}
-      {editing === NEW_RULE && <Editor rule={editing} taken={names} onClose={close} />}
+      <OutcomeNote outcome={outcome} />
+      <FormError error={error} />
+      {editing === "" && <Editor onClose={close} />}
       <ul>
         {rows.map(({ rule, state }) => (
           <li class="alert-row" key={rule.name}>
@@ -75,7 +81,7 @@ export function Rules() {
                   {[
                     !rule.record && rule.severity,
                     !!rule.for && `for ${exactDuration(rule.for)}`,
-                    rule.source,
+                    rule.imported ? "imported" : rule.source,
                     "query",
                   ]
                     .filter(Boolean)
@@ -92,24 +98,29 @@ export function Rules() {
               {rule.notes?.map((note) => (
                 <p key={note}>This rule {note}.</p>
               ))}
+              {state.isShared && (
+                <p class="dim">
+                  The count can include alerts of another rule with the same name and labels.
+                </p>
+              )}
             </div>
             {runbookUrl(rule) && !runbookUrl(rule)!.includes("{{") && (
               <a href={runbookUrl(rule)} target="_blank" rel="noreferrer">
                 Runbook
               </a>
             )}
-            {state.hasAlerts && <a href={alertsUrl(rule)}>Alerts</a>}
+            {state.hasAlerts && <a href={alertsUrl(rule, all)}>Alerts</a>}
             {mayAdminister.value && (
               <div class="alert-buttons">
-                <button type="button" onClick={() => setEditing(rule)}>
+                <button type="button" onClick={() => open(rule.name)}>
                   Edit
                 </button>
                 <button type="button" onClick={() => run(() => remove(rule))}>
-                  {VERBS[rule.source]}
+                  {REMOVALS[rule.source]![0]}
                 </button>
               </div>
             )}
-            {editing?.name === rule.name && <Editor rule={editing} taken={[]} onClose={close} />}
+            {editing === rule.name && <Editor rule={rule} onClose={close} />}
           </li>
         ))}
       </ul>
@@ -117,40 +128,27 @@ export function Rules() {
   );
 }
 
-const VERBS: Record<string, string> = { default: "Disable", modified: "Reset", custom: "Remove" };
+/** What removing a rule does, by its source: as a command, and once it is done. */
+const REMOVALS: Record<string, [string, string]> = {
+  default: ["Disable", "Disabled"],
+  modified: ["Reset", "Reset"],
+  custom: ["Remove", "Removed"],
+};
 
-const alertName = (rule: Rule) => rule.alert_name ?? rule.name;
+function alertsUrl(rule: Rule, rules: Rule[]): string {
+  const labels = namesakes(rule, rules).length ? fixedLabels(rule) : [];
+  const matchers = labels.map(([name, value]) => matcher(name, value));
+  const filter = [matcher("alertname", alertName(rule)), ...matchers].join(" ");
+  return `#/alerts?${new URLSearchParams({ filter })}`;
+}
 
-const alertsUrl = (rule: Rule) =>
-  `#/alerts?${new URLSearchParams({ filter: matcher("alertname", alertName(rule)) })}`;
-
-/** Returns a rule's message, with the name of each value in place of its template. */
-function describe({ record, message, annotations }: Rule): string {
+/** Returns a rule's message, with the name of each value in place of its template, or its query. */
+function describe({ record, message, annotations, when = "" }: Rule): string {
   if (record) return `Records ${record}`;
-  const text = message ?? annotations?.summary ?? annotations?.description ?? "";
+  const text = message || annotations?.summary || annotations?.description || "";
+  if (!text) return when.length > QUERY_SHOWN_MAX ? `${when.slice(0, QUERY_SHOWN_MAX)}…` : when;
   return text.replace(/\{\{(.*?)\}\}/gs, (_, template: string) => {
     const name = /labels\.(\w+)/i.exec(template)?.[1] ?? (/\$|\.Value/.test(template) && "value");
     return name ? `‹${name}›` : "";
   });
-}
-
-/** `alerts` is undefined while they are unknown. A lower rank needs more attention. */
-function stateOf(rule: Rule, alerts: Alert[] | undefined) {
-  const own = alerts?.filter(({ name }) => name === alertName(rule)) ?? [];
-  // Rules that share a name usually differ in severity.
-  const mine = rule.alert_name ? own.filter(({ severity }) => severity === rule.severity) : own;
-  const firing = mine.filter(({ state }) => state !== "pending").length;
-  const state = (rank: number, text: string, style = "") => ({
-    rank,
-    text,
-    style,
-    hasAlerts: mine.length > 0,
-  });
-  if (!rule.enabled) return state(4, "disabled");
-  if (rule.error) return state(0, "error", "critical");
-  if (rule.unmatched && !mine.length) return state(2, "no series", "warning");
-  if (rule.record) return state(3, "recording");
-  if (!alerts) return state(3, u.DASH);
-  if (firing) return state(1, `${u.integer(firing)} firing`, rule.severity);
-  return mine.length ? state(2, `${u.integer(mine.length)} pending`) : state(3, "inactive");
 }

@@ -1,11 +1,13 @@
 // Listing, creating and ending silences.
 
 import { useState } from "preact/hooks";
-import { control, useAction, useQuery } from "../../api/endpoints";
+import { control, query, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
-import { Prose, Status } from "../../components";
+import { Status } from "../../components";
 import * as u from "../../units";
 import { type Labels, REFRESH_MS, type Silence } from "./api";
+import { matcher } from "./filter";
+import { FormError, type Outcome, OutcomeNote } from "./form";
 
 const NAMES_MAX = 4;
 
@@ -13,8 +15,15 @@ export function Silences() {
   const { data, reload, ...status } = useQuery("alerts/silences", {}, REFRESH_MS);
   const [adding, setAdding] = useState(false);
   const { run, error } = useAction();
-  const end = (name: string) =>
-    run(() => control("alerts/remove", { kind: "silence", name }).then(reload));
+  const [outcome, setOutcome] = useState<Outcome>();
+  const report = (outcome: Outcome) => {
+    setOutcome(outcome);
+    reload();
+  };
+  const end = async (silence: Silence) => {
+    await control("alerts/remove", { kind: "silence", name: silence.id });
+    report({ text: `Ended the silence ${silence.id}.` });
+  };
   return (
     <section class="panel" aria-label="Silences">
       <div class="panel-head">
@@ -26,7 +35,15 @@ export function Silences() {
         )}
       </div>
       <Status {...status} />
-      {adding && <SilenceForm onDone={() => setAdding(false)} />}
+      <OutcomeNote outcome={outcome} />
+      {adding && (
+        <SilenceForm
+          onDone={(outcome) => {
+            setAdding(false);
+            report(outcome);
+          }}
+        />
+      )}
       {data?.length === 0 && <p class="dim">Nothing is silenced.</p>}
       <ul>
         {data?.map((silence) => (
@@ -35,47 +52,48 @@ export function Silences() {
             <div class="alert-text">
               <b>{describe(silence)}</b>
               <p class="dim">
-                {describeTimes(silence)} · {silence.author}
+                <code>{silence.id}</code> · {describeTimes(silence)} · {silence.author}
                 {silence.comment && ` · ${silence.comment}`}
               </p>
             </div>
             {mayAdminister.value && (
-              <button type="button" onClick={() => end(silence.id)}>
+              <button type="button" onClick={() => run(() => end(silence))}>
                 End
               </button>
             )}
           </li>
         ))}
       </ul>
-      {error && (
-        <p class="severe" role="alert">
-          <Prose text={error} />
-        </p>
-      )}
+      <FormError error={error} />
     </section>
   );
 }
 
 /** Silences the alert with `labels`, or asks for a rule and nodes. */
-export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () => void }) {
+export function SilenceForm(props: { labels?: Labels; onDone: (outcome: Outcome) => void }) {
+  const { labels, onDone } = props;
   const { run, busy, error } = useAction();
   const [when, setWhen] = useState("now");
   const submit = async (form: HTMLFormElement) => {
     const data = new FormData(form);
-    const { rule, nodes, matchers, duration, comment, start } = Object.fromEntries(data);
-    const exact = Object.entries(labels ?? (rule ? { alertname: rule as string } : {}));
-    const match = [
-      ...exact.map(([name, value]) => `${quote(name)}=${quote(value)}`),
-      matchers ?? "",
-    ];
-    await control("alerts/silences/create", {
+    const field = (name: string) => ((data.get(name) as string | null) ?? "").trim();
+    const nodes = field("nodes") || null;
+    const { match, warnings } = labels
+      ? { match: Object.entries(labels).map((pair) => matcher(...pair)), warnings: [] }
+      : await query("alerts/matchers", {
+          rule: field("rule") || null,
+          match: field("matchers"),
+          nodes,
+        });
+    const silence = await control("alerts/silences/create", {
       match,
-      nodes: nodes || null,
-      for: duration,
-      start: unixSeconds(start),
-      comment,
+      nodes,
+      for: field("duration"),
+      start: unixSeconds(field("start")),
+      comment: field("comment"),
     });
-    onDone();
+    const until = u.localTime(silence.window_end);
+    onDone({ text: `Created the silence ${silence.id}, which ends at ${until}.`, warnings });
   };
   return (
     <form
@@ -88,7 +106,7 @@ export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () =>
       {!labels && (
         <>
           <label>
-            Rule <input name="rule" placeholder="any" />
+            Rule <input name="rule" placeholder="any, or disk-*" />
           </label>
           <label>
             Nodes <input name="nodes" placeholder="all, or n[1-8]" />
@@ -119,18 +137,14 @@ export function SilenceForm({ labels, onDone }: { labels?: Labels; onDone: () =>
       <button type="submit" disabled={busy}>
         Create silence
       </button>
-      {error && (
-        <p class="severe whole" role="alert">
-          <Prose text={error} />
-        </p>
-      )}
+      <FormError error={error} />
     </form>
   );
 }
 
 /** Converts the value of a date input, which is in the browser's time zone. */
-function unixSeconds(value: FormDataEntryValue | undefined): number | null {
-  return value ? new Date(value as string).getTime() / 1000 : null;
+function unixSeconds(value: string): number | null {
+  return value ? new Date(value).getTime() / 1000 : null;
 }
 
 function describeTimes({ active, window_start, window_end }: Silence): string {
@@ -143,6 +157,3 @@ function describe({ match, nodes }: Silence): string {
   const where = nodes.length > NAMES_MAX ? `${nodes.length} nodes` : nodes.join(", ");
   return `${match.join(", ") || "All alerts"}${where && ` on ${where}`}`;
 }
-
-/** Quotes a text as Alertmanager's matchers do, which have fewer escapes than JSON. */
-const quote = (text: string) => `"${text.replace(/[\\"]/g, "\\$&").replaceAll("\n", "\\n")}"`;

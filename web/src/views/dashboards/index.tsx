@@ -4,10 +4,10 @@ import { useState } from "preact/hooks";
 
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
-import type { Post } from "../../api/types";
+import type { Get, Post } from "../../api/types";
 import { Status } from "../../components";
 import { DataTable, secondary, wideOnly, wrapped } from "../../components/data-table";
-import { dashboardUrl, nameFrom } from "../../components/panels/saved";
+import { dashboardUrl } from "../../components/panels/saved";
 import { navigate, route } from "../../dom";
 import * as u from "../../units";
 import { SavedDashboard } from "./page";
@@ -42,25 +42,31 @@ function List() {
           chart from the <a href="#/explorer">Explorer</a>. Every node has the saved dashboards.
         </p>
       </section>
-      {mayAdminister.value && <Import existing={data?.map(({ name }) => name) ?? []} />}
+      {mayAdminister.value && <Import existing={data ?? []} />}
     </div>
   );
 }
 
-function Import({ existing }: { existing: string[] }) {
+function Import({ existing }: { existing: Get["dashboards"] }) {
   const [imported, setImported] = useState<Post["dashboards/convert"]>();
   const [name, setName] = useState("");
   const { run, busy, error } = useAction();
+  const replaced = existing.find((one) => one.name === name.trim());
 
   async function read(file: File) {
     setImported(undefined);
     const result = await control("dashboards/convert", { text: await file.text() });
-    setName(nameFrom(result.dashboard.title));
+    const { nameFrom } = await import("./name");
+    // Importing a file again replaces its dashboard, and never another.
+    const { title } = result.dashboard;
+    const taken = existing.map((one) => one.name);
+    setName(existing.find((one) => one.title === title)?.name ?? nameFrom(title, taken));
     setImported(result);
   }
   async function save() {
-    await control("dashboards/save", { name, dashboard: imported!.dashboard });
-    navigate(dashboardUrl(name));
+    const request = { name: name.trim(), dashboard: imported!.dashboard };
+    await control("dashboards/save", { ...request, replaces: replaced?.revision ?? "" });
+    navigate(dashboardUrl(request.name));
   }
 
   return (
@@ -82,9 +88,13 @@ function Import({ existing }: { existing: string[] }) {
           }}
         >
           <ul>
-            {imported.unsupported.map(({ problem, places }) => (
+            {imported.unsupported.map(({ problem, places, hides_numbers }) => (
               <li key={problem}>
-                <span class="warn">{problem}</span> <span class="dim">({places.join(", ")})</span>
+                <span class="warn">
+                  {hides_numbers && "Cannot be shown: "}
+                  {problem}
+                </span>{" "}
+                <span class="dim">({places.join(", ")})</span>
               </li>
             ))}
           </ul>
@@ -93,8 +103,9 @@ function Import({ existing }: { existing: string[] }) {
             <input required value={name} onInput={(event) => setName(event.currentTarget.value)} />
           </label>{" "}
           <button type="submit" disabled={busy}>
-            {existing.includes(name) ? "Replace" : "Save"}
-          </button>
+            {replaced ? "Replace" : "Save"}
+          </button>{" "}
+          {replaced && <span class="warn">This replaces the dashboard “{replaced.title}”.</span>}
         </form>
       )}
       <Status loading={false} error={error} />

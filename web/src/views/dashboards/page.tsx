@@ -2,23 +2,33 @@
 
 import { signal } from "@preact/signals";
 import { useEffect, useState } from "preact/hooks";
-import { control, useAction, useQuery } from "../../api/endpoints";
+import { ApiError } from "../../api/client";
+import { control, query, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
+import type { Get } from "../../api/types";
 import { Empty, Prose, Status } from "../../components";
 import { DashboardView, type Editor } from "../../components/panels/dashboard";
 import type { Scope } from "../../components/panels/load";
-import type { Dashboard, Panel } from "../../components/panels/types";
+import { dashboardUrl } from "../../components/panels/saved";
+import type { Dashboard } from "../../components/panels/types";
 import { download, navigate } from "../../dom";
+import * as u from "../../units";
 import { PanelEditor } from "./panel-editor";
+import { NEW_PANEL } from "./panel-edits";
 
 /** A wall display picks up changes, and a dashboard that is still on its way to this node. */
 const REFRESH_MS = 15_000;
-const NEW_PANEL: Panel = { title: "", queries: [{ expr: "" }] };
 
 /** Unsaved changes, and the revision that they started from. */
 interface Draft {
   dashboard: Dashboard;
   replaces: string;
+}
+
+/** The dashboards when a save found that someone else had changed or removed the `current` one. */
+interface Conflict {
+  current: Get["dashboards"][number] | undefined;
+  all: Get["dashboards"];
 }
 
 /** The drafts by dashboard name. They outlive their page, so that leaving it loses nothing. */
@@ -30,7 +40,11 @@ addEventListener("beforeunload", (event) => {
 export function SavedDashboard({ name }: { name: string }) {
   const { data, error, reload } = useQuery("dashboards/get", { name }, REFRESH_MS);
   const draft = drafts.value.get(name);
+  const [conflict, setConflict] = useState<Conflict>();
+  const [wasSaved, setWasSaved] = useState(false);
   function setDraft(next: Draft | null) {
+    if (!next) setConflict(undefined);
+    setWasSaved(false);
     const changed = new Map(drafts.value);
     if (next) changed.set(name, next);
     else changed.delete(name);
@@ -43,8 +57,9 @@ export function SavedDashboard({ name }: { name: string }) {
     if (data) document.title = `${data.title}, peermon`;
   }, [data?.title]);
 
-  if (!data && !error) return <Status loading error={error} />;
-  if (!data)
+  const dashboard = draft?.dashboard ?? data?.dashboard;
+  if (!dashboard && !error) return <Status loading error={error} />;
+  if (!dashboard)
     return (
       <Empty title="Cannot show this dashboard">
         <Status loading={false} error={error} />
@@ -57,10 +72,29 @@ export function SavedDashboard({ name }: { name: string }) {
     edit(dashboard);
     setDraft({ ...draft!, dashboard });
   };
-  async function save() {
-    await control("dashboards/save", { name, ...draft });
+  /** Saves the draft under `target`, if that still has the revision `replaces`. */
+  async function save(target: string, dashboard: Dashboard, replaces: string) {
+    try {
+      await control("dashboards/save", { name: target, dashboard, replaces });
+    } catch (failure) {
+      if (failure instanceof ApiError && failure.status === 409) {
+        const all = await query("dashboards");
+        const current = all.find((one) => one.name === name);
+        if (current?.revision !== draft!.replaces) return setConflict({ current, all });
+      }
+      throw failure;
+    }
     setDraft(null);
-    reload();
+    setWasSaved(true);
+    if (target === name) reload();
+    else navigate(dashboardUrl(target));
+  }
+  const saveDraft = (replaces: string) => action.run(() => save(name, draft!.dashboard, replaces));
+  async function saveCopy() {
+    const { nameFrom } = await import("./name");
+    const title = `${draft!.dashboard.title} (copy)`;
+    const taken = conflict!.all.map((one) => one.name);
+    await save(nameFrom(title, taken), { ...draft!.dashboard, title }, "");
   }
   async function remove() {
     if (!confirm(`Remove the dashboard ${name} from every node?`)) return;
@@ -69,6 +103,15 @@ export function SavedDashboard({ name }: { name: string }) {
     navigate("#/saved");
   }
 
+  const exportButton = (
+    <button
+      type="button"
+      class={conflict ? "" : "wide-only"}
+      onClick={() => download(`${name}.json`, `${JSON.stringify(dashboard, null, 2)}\n`)}
+    >
+      Export
+    </button>
+  );
   const controls = draft ? (
     <>
       <input
@@ -78,12 +121,24 @@ export function SavedDashboard({ name }: { name: string }) {
           change((d) => Object.assign(d, { title: value }))
         }
       />
-      <button type="button" class="primary" disabled={action.busy} onClick={() => action.run(save)}>
+      <button
+        type="button"
+        class="primary"
+        disabled={action.busy}
+        onClick={() => saveDraft(draft.replaces)}
+      >
         Save
       </button>
-      <button type="button" onClick={() => setDraft(null)}>
+      <button
+        type="button"
+        onClick={() => {
+          setDraft(null);
+          reload();
+        }}
+      >
         Cancel
       </button>
+      {!conflict && exportButton}
       <button type="button" onClick={() => action.run(remove)}>
         Remove dashboard
       </button>
@@ -91,25 +146,23 @@ export function SavedDashboard({ name }: { name: string }) {
     </>
   ) : (
     <>
-      <h1 title={`Saved by ${data.author}`}>{data.title}</h1>
+      <h1 title={`Saved by ${data!.author}`}>{data!.title}</h1>
       {mayAdminister.value && (
         <button
           type="button"
-          onClick={() => setDraft({ dashboard: withRow(data.dashboard), replaces: data.revision })}
+          onClick={() => setDraft({ dashboard: withRow(dashboard), replaces: data!.revision })}
         >
           Edit
         </button>
       )}
-      <button
-        type="button"
-        class="wide-only"
-        onClick={() => download(`${name}.json`, `${JSON.stringify(data.dashboard, null, 2)}\n`)}
-      >
-        Export
-      </button>
+      {exportButton}
+      {wasSaved && (
+        <span class="ok" role="status">
+          Saved.
+        </span>
+      )}
     </>
   );
-  const dashboard = draft?.dashboard ?? data.dashboard;
   const editor: Editor = {
     heading: (row, index, scope) => (
       <PanelTools
@@ -131,6 +184,27 @@ export function SavedDashboard({ name }: { name: string }) {
   };
   return (
     <div class={draft ? "editing" : ""}>
+      {draft && conflict && (
+        <div class="panel save-conflict" role="alert">
+          <p class="warn">
+            Nothing was saved, because{" "}
+            {conflict.current
+              ? `${conflict.current.author} changed this dashboard at ${u.localTime(conflict.current.updated)}.`
+              : "someone has removed this dashboard."}
+          </p>
+          <button type="button" disabled={action.busy} onClick={() => action.run(saveCopy)}>
+            Save as a copy
+          </button>
+          <button
+            type="button"
+            disabled={action.busy}
+            onClick={() => saveDraft(conflict.current?.revision ?? "")}
+          >
+            {conflict.current ? "Replace their version" : "Restore it"}
+          </button>
+          {exportButton}
+        </div>
+      )}
       <DashboardView
         dashboard={dashboard}
         controls={controls}

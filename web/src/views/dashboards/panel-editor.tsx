@@ -13,6 +13,7 @@ import { format, NAMED_COLOURS } from "../../components/panels/lines";
 import type { Scope } from "../../components/panels/load";
 import type { Panel, PanelType } from "../../components/panels/types";
 import { QueryInput } from "../../components/query-input";
+import { editedPanel, lacksQuery } from "./panel-edits";
 
 const TYPING_PAUSE_MS = 500;
 const PREVIEW_SIZE = { width: 24, height: 8 };
@@ -43,28 +44,45 @@ export function PanelEditor(props: {
   onClose: () => void;
 }) {
   const dialog = useRef<HTMLDialogElement>(null);
-  const [panel, setPanel] = useState(props.panel);
-  const [settled, setSettled] = useState(panel);
+  const [edits, setEdits] = useState<Partial<Panel>>({});
+  const [settled, setSettled] = useState(edits);
+  const panel = { ...props.panel, ...edits };
   useEffect(() => dialog.current!.showModal(), []);
   useEffect(() => {
-    const timer = setTimeout(() => setSettled(panel), TYPING_PAUSE_MS);
+    const timer = setTimeout(() => setSettled(edits), TYPING_PAUSE_MS);
     return () => clearTimeout(timer);
-  }, [panel]);
+  }, [edits]);
 
-  const update = (fields: Partial<Panel>) => setPanel((old) => ({ ...old, ...fields }));
+  const update = (fields: Partial<Panel>) => setEdits((old) => ({ ...old, ...fields }));
   const apply = (event: Event) => {
     event.preventDefault();
-    props.onApply(complete(panel));
+    props.onApply(editedPanel(props.panel, edits));
     dialog.current!.close();
   };
-  const preview = { ...complete(settled), ...PREVIEW_SIZE };
+  const preview = { ...editedPanel(props.panel, settled), ...PREVIEW_SIZE };
   return (
     <dialog ref={dialog} class="panel-editor" aria-label="Panel editor" onClose={props.onClose}>
       <form onSubmit={apply}>
         <div>
-          <Queries panel={panel} update={update} />
+          {panel.text == null ? (
+            <Queries panel={panel} update={update} />
+          ) : (
+            <label>
+              Text, in Markdown
+              <textarea
+                rows={8}
+                value={panel.text}
+                onInput={(event) => update({ text: event.currentTarget.value })}
+              />
+            </label>
+          )}
+          {!!panel.unsupported?.length && panel.queries.length > 0 && (
+            <button type="button" onClick={() => update({ unsupported: [], grafana: null })}>
+              Show the queries without the imported options
+            </button>
+          )}
           <section class="panel-grid" aria-label="Preview">
-            {preview.queries.length > 0 ? (
+            {!lacksQuery(props.panel, preview) ? (
               <PanelGroup>
                 <LivePanel panel={preview} scope={props.scope} />
               </PanelGroup>
@@ -78,7 +96,7 @@ export function PanelEditor(props: {
           <Thresholds panel={panel} update={update} />
         </div>
         <div class="editor-row editor-buttons">
-          <button type="submit" class="primary" disabled={complete(panel).queries.length === 0}>
+          <button type="submit" class="primary" disabled={lacksQuery(props.panel, panel)}>
             Apply
           </button>
           <button type="button" onClick={() => dialog.current!.close()}>
@@ -90,19 +108,11 @@ export function PanelEditor(props: {
   );
 }
 
-/** Leaves out empty queries, sorts the thresholds, and names an untitled panel after its query. */
-function complete(panel: Panel): Panel {
-  const queries = panel.queries.filter(({ expr }) => expr.trim());
-  const start = (from: number | null | undefined) => from ?? -Number.MAX_VALUE;
-  const thresholds = [...(panel.thresholds ?? [])].sort((a, b) => start(a.from) - start(b.from));
-  return { ...panel, title: panel.title || (queries[0]?.expr ?? ""), queries, thresholds };
-}
-
 /** Returns a copy of `items` in which one has new fields or, without any, is left out. */
 const edited = <T,>(items: T[], index: number, fields?: Partial<T>) =>
   items.flatMap((item, i) => (i !== index ? [item] : fields ? [{ ...item, ...fields }] : []));
 
-function Queries({ panel: { queries }, update }: Fields) {
+function Queries({ panel: { queries, nodes }, update }: Fields) {
   const set = (index: number, fields?: Partial<Panel["queries"][number]>) =>
     update({ queries: edited(queries, index, fields) });
   return (
@@ -134,9 +144,19 @@ function Queries({ panel: { queries }, update }: Fields) {
           )}
         </div>
       ))}
-      <button type="button" onClick={() => update({ queries: [...queries, { expr: "" }] })}>
-        Add query
-      </button>
+      <div class="editor-row">
+        <label>
+          Only these nodes
+          <input
+            placeholder="all, or such as n[1-8]"
+            value={nodes ?? ""}
+            onInput={(event) => update({ nodes: event.currentTarget.value })}
+          />
+        </label>
+        <button type="button" onClick={() => update({ queries: [...queries, { expr: "" }] })}>
+          Add query
+        </button>
+      </div>
     </fieldset>
   );
 }
@@ -145,6 +165,8 @@ function Appearance({ panel, update }: Fields) {
   const unit = panel.unit ?? "";
   // An imported panel can have any unit.
   const units = Object.hasOwn(UNITS, unit) ? UNITS : { ...UNITS, [unit]: unit };
+  const titleOf = (value: string, title: string) =>
+    !value && panel.grafana ? "As imported" : title;
   return (
     <fieldset>
       <legend>Panel</legend>
@@ -171,26 +193,31 @@ function Appearance({ panel, update }: Fields) {
         </label>
         <label>
           Unit
-          <select
-            value={unit}
-            onChange={(event) => update({ unit: event.currentTarget.value, scale: null })}
-          >
+          <select value={unit} onChange={(event) => update({ unit: event.currentTarget.value })}>
             {Object.entries(units).map(([value, title]) => (
               <option key={value} value={value}>
-                {title}
+                {titleOf(value, title)}
               </option>
             ))}
           </select>
         </label>
       </div>
-      <label>
-        Shortest step
-        <input
-          placeholder="auto, or such as 10m"
-          value={panel.min_interval ?? ""}
-          onInput={(event) => update({ min_interval: event.currentTarget.value.trim() })}
+      <div class="editor-row">
+        <label>
+          Shortest step
+          <input
+            placeholder="auto, or 10m"
+            value={panel.min_interval ?? ""}
+            onInput={(event) => update({ min_interval: event.currentTarget.value })}
+          />
+        </label>
+        <NumberField
+          label="Multiply values by"
+          placeholder={1}
+          value={panel.scale}
+          onChange={(scale) => update({ scale })}
         />
-      </label>
+      </div>
       <div class="editor-row">
         <NumberField label="Minimum" value={panel.min} onChange={(min) => update({ min })} />
         <NumberField label="Maximum" value={panel.max} onChange={(max) => update({ max })} />

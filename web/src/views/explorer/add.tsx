@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { control, query, useAction, useQuery } from "../../api/endpoints";
 import { Status } from "../../components";
 import type { Panel } from "../../components/panels";
-import { dashboardUrl, nameFrom } from "../../components/panels/saved";
+import { dashboardUrl } from "../../components/panels/saved";
 import { persisted } from "../../dom";
 
 /** The name of the dashboard that got the previous chart, or empty for a new one. */
@@ -19,13 +19,15 @@ export function AddToDashboard({ panel }: { panel: Panel }) {
   const existing = dashboards.find(({ name }) => name === chosen.value)?.name;
 
   async function add() {
+    setAdded(undefined);
     const saved = existing ? await query("dashboards/get", { name: existing }) : null;
     const dashboard = saved?.dashboard ?? { title: newTitle.trim(), rows: [] };
     const last = dashboard.rows.at(-1);
     if (last && !last.collapsed && !last.repeat) last.panels.push({ ...panel, title });
     else dashboard.rows.push({ panels: [{ ...panel, title }] });
 
-    const name = existing ?? nameFrom(newTitle);
+    const taken = dashboards.map((one) => one.name);
+    const name = existing ?? (await import("../dashboards/name")).nameFrom(newTitle, taken);
     setAdded(
       await control("dashboards/save", { name, dashboard, replaces: saved?.revision ?? "" }),
     );
@@ -74,7 +76,8 @@ export function AddToDashboard({ panel }: { panel: Panel }) {
       <p role="status">
         {added && (
           <>
-            Added to <a href={dashboardUrl(added.name)}>{added.title}</a>.
+            Added to <a href={dashboardUrl(added.name)}>{added.title}</a>
+            {panel.nodes && `, for ${panel.nodes} only`}.
           </>
         )}
       </p>

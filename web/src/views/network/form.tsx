@@ -1,49 +1,25 @@
 // Starts a path test and shows its progress.
 
-import { useEffect, useRef, useState } from "preact/hooks";
-import { subscribe, useAction } from "../../api/endpoints";
-import type { Stream } from "../../api/types";
+import { useState } from "preact/hooks";
 import { table, tick } from "../../cluster/store";
 import { Prose } from "../../components";
-import { navigate } from "../../dom";
+import { route } from "../../dom";
+import { runTest, test } from "./running";
 import type { Pair } from "./types";
-
-type Progress = Extract<Stream["paths/run"], { progress: object }>["progress"];
 
 export function TestForm({ pair: [a, b], onChange }: { pair: Pair; onChange(pair: Pair): void }) {
   const [quick, setQuick] = useState(true);
   const [cap, setCap] = useState("");
-  const [progress, setProgress] = useState<Progress>();
-  const { run, busy, error } = useAction();
-  const controller = useRef<AbortController | null>(null);
-  const cancel = () => controller.current?.abort();
-  useEffect(() => cancel, []);
+  const running = test.value?.state === "running" ? test.value : undefined;
 
-  async function test() {
-    controller.current = new AbortController();
-    const { signal } = controller.current;
-    const request = { a, b, quick, cap_bits_per_second: cap ? Number(cap) * 1e6 : null };
-    const onEvent = (event: Stream["paths/run"]) => {
-      setProgress("progress" in event ? event.progress : undefined);
-      if ("report" in event) navigate(`#/network/${event.report.id}`);
-    };
-    try {
-      await subscribe("paths/run", request, onEvent, signal, { post: true });
-    } catch (failure) {
-      if (!signal.aborted) throw failure;
-    } finally {
-      setProgress(undefined);
-    }
-  }
+  const submit = (event: Event) => {
+    event.preventDefault();
+    const cap_bits_per_second = cap ? Number(cap) * 1e6 : null;
+    void runTest({ a: a.trim(), b: b.trim(), quick, cap_bits_per_second });
+  };
 
   return (
-    <form
-      class="panel"
-      onSubmit={(event) => {
-        event.preventDefault();
-        void run(test);
-      }}
-    >
+    <form class="panel" onSubmit={submit}>
       <h2>Why is this path slow?</h2>
       <div class="path-fields">
         <label>
@@ -70,7 +46,8 @@ export function TestForm({ pair: [a, b], onChange }: { pair: Pair; onChange(pair
           Limit in Mbit/s{" "}
           <input
             type="number"
-            min="1"
+            min="0"
+            step="any"
             placeholder="none"
             value={cap}
             onInput={(e) => setCap(e.currentTarget.value)}
@@ -79,28 +56,48 @@ export function TestForm({ pair: [a, b], onChange }: { pair: Pair; onChange(pair
         <label>
           <input type="checkbox" checked={quick} onChange={() => setQuick(!quick)} /> Quick
         </label>
-        <button id="path-run" disabled={busy}>
+        <button id="path-run" disabled={!!running}>
           Run test
         </button>
-        {busy && (
-          <button type="button" onClick={cancel}>
+        {running && (
+          <button type="button" onClick={running.cancel}>
             Cancel
           </button>
         )}
       </div>
       <NodeNames />
-      {progress && (
-        <p role="status">
-          <progress value={progress.done} max={progress.total} /> Testing {progress.step}…
-        </p>
-      )}
-      {error && (
-        <p class="severe" role="alert">
-          <Prose text={error} />
-        </p>
-      )}
+      <TestStatus />
     </form>
   );
+}
+
+function TestStatus() {
+  const current = test.value;
+  switch (current?.state) {
+    case "running":
+      return (
+        <p role="status">
+          <progress value={current.progress?.done ?? 0} max={current.progress?.total ?? 1} />{" "}
+          Testing {current.progress?.step ?? current.path}…
+        </p>
+      );
+    case "finished":
+      return route.value.param === current.id ? null : (
+        <p role="status">
+          The <a href={`#/network/${current.id}`}>test from {current.path}</a> has finished.
+        </p>
+      );
+    case "cancelled":
+      return <p role="status">The test from {current.path} was cancelled.</p>;
+    case "failed":
+      return (
+        <p class="severe" role="alert">
+          The test from {current.path} has no result: <Prose text={current.error} />
+        </p>
+      );
+    default:
+      return null;
+  }
 }
 
 function NodeNames() {

@@ -1,0 +1,202 @@
+// Checks that the forms of rules, receivers and panels change only what the user changed.
+
+import assert from "node:assert/strict";
+import test from "node:test";
+import { load } from "./load.mjs";
+
+const { ruleFields, ruleRequest, withLabels, withSeverity } = await load(
+  "../src/views/alerts/rule-fields.ts",
+);
+const { receiverFields, receiverRequest } = await load("../src/views/alerts/receiver-fields.ts");
+const { stateOf } = await load("../src/views/alerts/rule-state.ts");
+const { matcher } = await load("../src/views/alerts/filter.ts");
+const { editedPanel, lacksQuery, NEW_PANEL } = await load("../src/views/dashboards/panel-edits.ts");
+const { nameFrom } = await load("../src/views/dashboards/name.ts");
+
+const SEED = Number(process.env.SEED ?? 1);
+const CASES = 500;
+const TEXTS = ["", " padded ", "two\r\nlines", 'a "b", \\d*', "Сеть", "{{ $value }}", "up == 0"];
+const SECONDS = [0, 0.25, 59, 60, 5400, 86_400.5];
+const SEVERITIES = ["info", "warning", "critical"];
+const KINDS =
+  "webhook smtp slack ntfy pagerduty telegram discord msteams msteamsv2 alertmanager command heartbeat";
+
+/** Runs `check` on `CASES` items, each of which `make` builds from random choices. */
+function forAll(make, check) {
+  let state = SEED;
+  const pick = (...choices) => {
+    state = (Math.imul(state, 1_664_525) + 1_013_904_223) >>> 0;
+    return choices[Math.floor((state / 2 ** 32) * choices.length)];
+  };
+  for (let index = 0; index < CASES; index++) {
+    const item = overJson(make(pick));
+    try {
+      check(item);
+    } catch (cause) {
+      throw new Error(`case ${index} of SEED=${SEED}: ${JSON.stringify(item)}`, { cause });
+    }
+  }
+}
+
+const overJson = (value) => JSON.parse(JSON.stringify(value));
+
+const anyRule = (pick) => ({
+  when: pick(...TEXTS),
+  for: pick(...SECONDS),
+  keep_firing_for: pick(...SECONDS),
+  clear: pick(null, ...TEXTS),
+  severity: pick(...SEVERITIES),
+  labels: pick({}, { severity: pick("page", "warning", ...TEXTS) }, { " a b": pick(...TEXTS) }),
+  annotations: pick({}, { summary: pick(...TEXTS), 7: "" }),
+  message: pick(null, ...TEXTS),
+  advice: pick(...TEXTS),
+  record: pick(null, null, "job:up:sum"),
+  alert_name: pick(null, "Shared"),
+  group: pick(null, "lab"),
+  imported: pick(undefined, true),
+  interval: pick(null, ...SECONDS),
+  limit: pick(undefined, 10),
+  action: { drain: pick(false, true), run: pick(null, "repair"), cooldown: pick(...SECONDS) },
+  enabled: pick(false, true),
+  of_a_later_version: pick(undefined, [1]),
+});
+
+const listed = (rule) => ({ name: "r", source: "custom", error: null, notes: ["slow"], ...rule });
+
+test("every kind of rule is saved as it was opened, but for the edited field", () => {
+  forAll(anyRule, (rule) => {
+    const untouched = ruleFields(listed(rule));
+    for (const edits of [{}, untouched])
+      assert.deepEqual(ruleRequest(listed(rule), edits), {
+        rules: { r: rule },
+        expected: { r: rule },
+      });
+    for (const edit of [{ when: "new" }, { for: "7m" }, { enabled: !rule.enabled }]) {
+      const { rules } = ruleRequest(listed(rule), { ...untouched, ...edit });
+      assert.deepEqual(rules.r, { ...rule, ...edit });
+    }
+  });
+});
+
+const anyReceiver = (pick) => ({
+  name: "r",
+  revision: "17",
+  kind: pick(...KINDS.split(" ")),
+  target: pick("https://example.org/…", "<hidden>", "secret:chat"),
+  to: pick([], ['"Ops, night" <ops@example.org>', "b@example.org"]),
+  from: pick(null, "a@example.org"),
+  options: pick(undefined, { chat_id: "<hidden>" }),
+  record_only: pick(false, true),
+  imported: pick(false, true),
+  nodes: pick(null, "n[1-2]"),
+  link: pick(null, "https://head"),
+  routing: {
+    severity: pick(...SEVERITIES),
+    match: pick([], ['team="a, b"', 'job=~"x*"']),
+    routed_as: pick(undefined, "ops"),
+  },
+});
+
+test("the request for every kind of receiver has only the edited fields", () => {
+  forAll(anyReceiver, (receiver) => {
+    const untouched = receiverFields(receiver);
+    for (const edit of [{}, { link: "https://other" }, { record_only: !receiver.record_only }]) {
+      const request = receiverRequest(receiver, { ...untouched, ...edit });
+      assert.deepEqual(overJson(request), { name: "r", revision: "17", ...edit });
+    }
+  });
+});
+
+const anyPanel = (pick) => ({
+  title: pick(...TEXTS),
+  type: pick(undefined, "timeseries", "stat", "gauge", "bars", "table", "heatmap", "text"),
+  queries: pick(
+    [],
+    [
+      { expr: pick(...TEXTS), instant: true },
+      { expr: "up", legend: " a " },
+    ],
+  ),
+  unit: pick(undefined, "ratio", "rpm"),
+  scale: pick(undefined, 0.01),
+  nodes: pick(undefined, " n1 "),
+  min_interval: pick(undefined, "$step"),
+  thresholds: pick(undefined, [], [{ from: 5, colour: "red" }, { colour: "green" }]),
+  of_a_later_version: pick(undefined, { any: [1] }),
+});
+
+test("every kind of panel is applied as it was opened, but for the edited field", () => {
+  forAll(anyPanel, (panel) => {
+    for (const edit of [{}, { unit: "ratio" }, { title: "New" }, { nodes: "" }])
+      assert.deepEqual(editedPanel(panel, edit), { ...panel, ...edit });
+    assert.equal(lacksQuery(panel, panel), false);
+  });
+});
+
+test("a new panel needs a query, and is named after it", () => {
+  assert.ok(lacksQuery(NEW_PANEL, NEW_PANEL));
+  const panel = editedPanel(NEW_PANEL, { queries: [{ expr: " " }, { expr: "up" }] });
+  assert.deepEqual(panel, { title: "up", queries: [{ expr: "up" }] });
+});
+
+test("a rule's severity and its label change together", () => {
+  for (const [rule, labels] of [
+    [
+      { group: "lab", labels: { severity: "warning", a: "b" } },
+      { severity: "critical", a: "b" },
+    ],
+    [{ group: "lab", labels: {} }, { severity: "critical" }],
+    [{ labels: { severity: "page" } }, { severity: "critical" }],
+    [{ labels: {} }, {}],
+  ]) {
+    const edits = withSeverity(rule, ruleFields(rule), "critical");
+    const saved = ruleRequest(listed(rule), edits).rules.r;
+    assert.deepEqual([saved.severity, saved.labels], ["critical", labels]);
+  }
+  assert.equal(withLabels(ruleFields({}), [["severity", "info"]]).severity, "info");
+});
+
+test("a new rule must have a new name, and labels with one value each", () => {
+  assert.deepEqual(ruleRequest(undefined, { name: " r ", when: "up" }), {
+    rules: { r: { when: "up" } },
+    expected: { r: null },
+  });
+  const labels = [
+    ["a", "1"],
+    ["a ", "2"],
+  ];
+  assert.throws(() => ruleRequest(undefined, { labels }), /twice/);
+  assert.throws(() => ruleRequest(undefined, { labels: [["", "1"]] }), /needs a name/);
+});
+
+test("a new receiver omits the fields of another kind", () => {
+  const edits = { name: "r ", kind: "telegram", target: " 1:a ", to: "a@b", chat: "-7" };
+  assert.deepEqual(overJson(receiverRequest(undefined, edits)), {
+    name: "r",
+    kind: "telegram",
+    target: "1:a",
+    options: { chat_id: "-7" },
+  });
+});
+
+test("rules that share a name do not claim each other's alerts", () => {
+  const rule = (labels) => ({ alert_name: "Burn", severity: "critical", enabled: true, labels });
+  const labels = { window: "1h" };
+  const alerts = [{ name: "Burn", severity: "critical", state: "firing", labels }];
+  const texts = (...rules) => rules.map((one) => stateOf(one, rules, alerts).text);
+  assert.deepEqual(texts(rule(labels), rule({ window: "6h" })), ["1 firing", "inactive"]);
+  assert.deepEqual(texts(rule(labels), rule(labels)), ["≤ 1 firing", "≤ 1 firing"]);
+});
+
+test("a matcher is written with Alertmanager's escapes", () => {
+  assert.equal(matcher("a.b", 'x\t"\\\n'), '"a.b"="x\t\\"\\\\\\n"');
+});
+
+test("titles in any script get different names", () => {
+  assert.deepEqual(
+    ["Сервер 1", "Сеть 1", "Café CPU", "服务器 1", ""].map((title) => nameFrom(title, [])),
+    ["server-1", "set-1", "cafe-cpu", "dashboard-1", "dashboard"],
+  );
+  assert.equal(nameFrom("网络 1", ["dashboard-1"]), "dashboard-1-2");
+  assert.equal(nameFrom("a".repeat(70), ["a".repeat(64)]), `${"a".repeat(62)}-2`);
+});
