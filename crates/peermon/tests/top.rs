@@ -17,8 +17,8 @@ probes.without = [
 ]
 "#;
 
-/// Removes what varies between runs: replaces numbers with `#`, drops units and graphics, and
-/// collapses spaces.
+/// Removes what varies between runs: replaces numbers with `#`, drops units, graphics, empty
+/// lines and the problems of the host that runs the test, and collapses spaces.
 fn normalise(screen: &str) -> String {
     const UNITS: &[&str] = &["B/s", "kB/s", "MB/s", "GB/s", "GiB", "TiB"];
     let is_graphic = |c: char| ('▁'..='▏').contains(&c) || matches!(c, '·' | '★');
@@ -35,7 +35,12 @@ fn normalise(screen: &str) -> String {
         }
         words.join(" ")
     });
-    lines.collect::<Vec<_>>().join("\n").trim_end().to_string()
+    let lines = lines.map(|line| line.replace("▲ node-", "● node-"));
+    let is_kept = |line: &String| {
+        let is_problem = line.starts_with("● node-") && !line.contains(" alive ");
+        !(line.is_empty() || is_problem || line.starts_with(['▲', '?']) && !line.contains("help"))
+    };
+    Vec::from_iter(lines.filter(is_kept)).join("\n")
 }
 
 const EXPECTED_LIST: &str = "\
@@ -46,16 +51,6 @@ NAME▲ STATE CPU MEM LOAD
 ● node-0 alive # # #
 ● node-1 alive # # #
 ● node-2 alive # # #
-
-
-
-
-
-
-
-
-
-
 ? help q quit ⏎ node s sort / filter g group m map a silence d drain";
 
 /// Starts three daemons on loopback.

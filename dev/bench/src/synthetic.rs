@@ -59,12 +59,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let router = peermon_runtime::Router::default();
+    let router = Arc::new(peermon_runtime::Router::default());
     peermon_runtime::serve_table(&router, service.service());
+    peermon_runtime::serve_problems(&router, service.service());
     let backend = Backend {
         memory: Default::default(),
         service: service.service(),
-        endpoints: std::sync::Arc::new(router),
+        endpoints: router,
         tokens: None,
         runtime: runtime.handle().clone(),
     };

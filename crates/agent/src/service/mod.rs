@@ -25,10 +25,11 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(crate) struct LocalService(pub(crate) Arc<Shared>);
 
-/// Registers the endpoints for the table, claims and notices.
-pub(crate) fn register(router: &peermon_runtime::Router, shared: &Arc<Shared>) {
+/// Registers the endpoints for the table, problems, claims and notices.
+pub(crate) fn register(router: &Arc<peermon_runtime::Router>, shared: &Arc<Shared>) {
     let service = LocalService(Arc::clone(shared));
     peermon_runtime::serve_table(router, Arc::new(service.clone()));
+    peermon_runtime::serve_problems(router, Arc::new(service.clone()));
     claims::register(router, &service);
     router.call(&service, announce::serve);
 }

@@ -129,6 +129,17 @@ pub struct NodeView {
     pub this: bool,
 }
 
+impl NodeView {
+    /// The age, in publishing periods, beyond which vitals are out of date.
+    const OLD_PERIODS: f64 = 10.0;
+
+    /// Returns whether vitals have arrived within the last few periods.
+    pub fn has_recent_vitals(&self) -> bool {
+        let age_max = Self::OLD_PERIODS * self.period_seconds.max(1.0);
+        self.age_seconds.is_some_and(|age| age <= age_max)
+    }
+}
+
 /// Lists the zones, starting with the local one.
 #[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ListZones {}
@@ -190,6 +201,14 @@ pub struct NoticeView {
     /// Seconds since the notice was first published, or null if unknown.
     #[serde(default)]
     pub seconds: Option<f64>,
+}
+
+impl NoticeView {
+    /// Returns the name of the self-probe, if the notice reports that one fails.
+    pub fn failing_probe(&self) -> Option<&str> {
+        let mut parts = self.topic.split('.');
+        (parts.next()? == "health").then(|| parts.next().unwrap_or("health"))
+    }
 }
 
 /// Publishes, renews or withdraws a temporary notice on this node.

@@ -2,7 +2,8 @@
 
 use crate::prompt::Prompt;
 use crate::waiting_jobs::WaitingList;
-use peermon_api::{Alert, Error, NodeView};
+use peermon_api::problems::Problem;
+use peermon_api::{Error, NodeView};
 use peermon_model::units::parse_duration;
 use ratatui::crossterm::event::{KeyCode, KeyEvent};
 use std::sync::Arc;
@@ -93,16 +94,19 @@ pub(crate) enum DialogOutcome {
 impl Dialog {
     /// Offers the alerts of `node`, or all of them if it is `None`. Returns `None` if that leaves
     /// nothing to silence.
-    pub(crate) fn silence(alerts: &[Alert], node: Option<&str>) -> Option<Dialog> {
+    pub(crate) fn silence(problems: &[Problem], node: Option<&str>) -> Option<Dialog> {
         let mut subjects = Vec::new();
-        for alert in alerts {
+        for problem in problems {
+            let Some(alert) = &problem.alert else {
+                continue;
+            };
             let subject = Subject::Alerts {
                 rule: Some(alert.name.clone()),
-                node: Some(alert.node.clone()).filter(|node| !node.is_empty()),
+                node: Some(problem.node.clone()).filter(|node| !node.is_empty()),
             };
             let is_listed = subjects.iter().any(|(other, _)| *other == subject);
-            if !is_listed && node.is_none_or(|node| node == alert.node) {
-                let description = match alert.node.as_str() {
+            if !is_listed && node.is_none_or(|node| node == problem.node) {
+                let description = match problem.node.as_str() {
                     "" => alert.name.clone(),
                     node => format!("{} on {node}", alert.name),
                 };

@@ -8,6 +8,7 @@ use crate::history::{Backfill, History};
 use crate::list::{NodeList, Selection};
 use crate::menu::Menu;
 use crate::prepared::PreparedTable;
+use crate::problems::Problems;
 use crate::processes::{NodeState, NodeStats, ProcessDetails};
 use crate::prompt::Prompt;
 use crate::table::{Id, Table};
@@ -71,8 +72,8 @@ pub enum Input {
     RequestSent,
     /// The daemon returned the cluster table.
     Table(Box<PreparedTable>),
-    /// The daemon returned the firing alerts.
-    Alerts(Vec<peermon_api::Alert>),
+    /// The daemon returned the problems.
+    Problems(peermon_api::problems::ProblemList),
     /// The waiting jobs have changed.
     WaitingJobs(WaitingList),
     /// The daemon returned history for the sparklines.
@@ -165,7 +166,7 @@ pub struct App {
     pub(crate) size: (u16, u16),
     pub(crate) connection: Connection,
     pub(crate) table: Option<Table>,
-    pub(crate) alerts: Vec<peermon_api::Alert>,
+    pub(crate) problems: Problems,
     pub(crate) waiting_jobs: WaitingList,
     pub(crate) history: History,
     pub(crate) columns: Columns,
@@ -237,7 +238,7 @@ impl App {
             node: NodeState::new(),
             last_click: None,
             non_interactive: false,
-            alerts: Vec::new(),
+            problems: Problems::default(),
             waiting_jobs: WaitingList::default(),
             effects: VecDeque::new(),
             retired: None,

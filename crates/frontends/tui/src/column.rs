@@ -3,10 +3,10 @@
 use crate::table::Node;
 use crate::text::natural_cmp;
 use crate::theme::Role;
-use crate::thresholds::{HEALTH_LOSS, MEMORY_PRESSURE, TEMPERATURE};
 use crate::trace::Trace;
 use crate::units;
 use peermon_api::State;
+use peermon_api::thresholds::{HEALTH_LOSS, MEMORY_PRESSURE, TEMPERATURE};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 

@@ -4,10 +4,12 @@ use crate::app::{App, Input, Options, Page};
 use crate::column::COLUMNS;
 use crate::draw;
 use crate::poller;
+use crate::problems::{self, Problems};
 use crate::table::{ClusterState, Totals};
 use crate::text::width;
 use crate::theme::Theme;
 use crate::waiting_jobs::WaitingList;
+use peermon_api::problems::ProblemList;
 use peermon_api::{Connection, NodeView, ZoneView};
 use peermon_expr::Error as ExpressionError;
 use peermon_model::Instant;
@@ -86,11 +88,10 @@ pub fn render_text(
     options: &Options,
     columns: u16,
 ) -> Result<String, ReportError> {
-    let alerts = poller::fetch_alerts(service);
-    let cluster = poller::fetch_cluster(service, &alerts).map_err(ReportError::Daemon)?;
+    let cluster = poller::fetch_cluster(service).map_err(ReportError::Daemon)?;
     let mut app = build_app(
         cluster,
-        poller::unsuppressed(&alerts),
+        problems::fetch(service),
         crate::waiting_jobs::fetch(service),
         &Options {
             theme: Theme::Plain,
@@ -130,11 +131,16 @@ pub fn render_text(
 ///
 /// See [`ReportError`].
 pub fn report(service: &dyn Connection, options: &Options) -> Result<Report, ReportError> {
-    let alerts = poller::fetch_alerts(service);
-    let cluster = poller::fetch_cluster(service, &alerts).map_err(ReportError::Daemon)?;
+    let cluster = poller::fetch_cluster(service).map_err(ReportError::Daemon)?;
     let best = cluster.best.iter().map(|node| node.id.clone()).collect();
     let zones = cluster.zones.clone();
-    let app = build_app(cluster, Vec::new(), WaitingList::default(), options, 80)?;
+    let app = build_app(
+        cluster,
+        ProblemList::default(),
+        WaitingList::default(),
+        options,
+        80,
+    )?;
     let Some(table) = &app.table else {
         return Err(ReportError::Option(
             "internal error: the cluster table is missing".into(),
@@ -168,7 +174,7 @@ pub fn report(service: &dyn Connection, options: &Options) -> Result<Report, Rep
 
 fn build_app(
     cluster: ClusterState,
-    alerts: Vec<peermon_api::Alert>,
+    problems: ProblemList,
     waiting_jobs: WaitingList,
     options: &Options,
     columns: u16,
@@ -177,7 +183,7 @@ fn build_app(
     let mut app = App::new(options, (columns, CHUNK_ROWS), now).map_err(ReportError::Option)?;
     app.non_interactive = true;
     app.page = Page::List;
-    app.alerts = alerts;
+    app.problems = Problems::new(problems);
     app.waiting_jobs = waiting_jobs;
     app.handle(Input::Table(Box::new(cluster.into())), now);
     app.set_filter(options.filter.as_deref().unwrap_or(""))

@@ -11,11 +11,9 @@ use crate::table::{BEST_COUNT, ClusterState};
 use crate::targets;
 use crate::waiting_jobs::WaitingList;
 use peermon_api::{
-    Alert, AlertSeverity, BestQuery, Connection, ConnectionExt, Error, ListAlerts, ListZones,
-    NodesQuery, SeriesQuery,
+    BestQuery, Connection, ConnectionExt, Error, ListZones, NodesQuery, SeriesQuery,
 };
 use peermon_model::Backoff;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
@@ -197,7 +195,6 @@ fn run(
     let mut retry = RETRY;
     let mut paused = false;
     let mut last_response: Option<Instant> = None;
-    let mut alerts = None;
     let mut waiting_jobs = WaitingList::default();
     let mut jobs_due = Instant::now();
     loop {
@@ -205,10 +202,8 @@ fn run(
             return;
         }
 
-        // Except for the first one, a table does not wait for the alerts.
-        let alerts = alerts.get_or_insert_with(|| fetch_alerts(service));
         let started = Instant::now();
-        let result = fetch_cluster(service, alerts);
+        let result = fetch_cluster(service);
         let elapsed = started.elapsed();
 
         let failed = result.is_err();
@@ -222,7 +217,7 @@ fn run(
         };
 
         let delivered = match result {
-            Ok(cluster) => deliver(service, cluster, alerts, &mut last_response, input_tx),
+            Ok(cluster) => deliver(service, cluster, &mut last_response, input_tx),
             Err(e) => input_tx.send(Input::Failed(e.to_string(), wait)).is_ok(),
         };
         if !delivered {
@@ -267,14 +262,13 @@ fn run(
     }
 }
 
-/// Sends the cluster table to the UI, and updates `alerts`. Returns `false` if the UI has exited.
+/// Sends the cluster table to the UI, and then the problems. Returns `false` if the UI has exited.
 ///
 /// If the time since the last response would leave a gap in the sparklines (at startup, after an
 /// outage or a pause, or with a long interval), this also fetches and sends the missing history.
 fn deliver(
     service: &dyn Connection,
     cluster: ClusterState,
-    alerts: &mut Vec<Alert>,
     last_response: &mut Option<Instant>,
     input_tx: &SyncSender<Input>,
 ) -> bool {
@@ -291,8 +285,8 @@ fn deliver(
         return false;
     }
 
-    *alerts = fetch_alerts(service);
-    input_tx.send(Input::Alerts(unsuppressed(alerts))).ok();
+    let problems = crate::problems::fetch(service);
+    input_tx.send(Input::Problems(problems)).ok();
 
     // If the daemon has no history, the sparklines fill up from live updates.
     let backfill = scales.and_then(|scales| {
@@ -327,31 +321,8 @@ fn fetch_history(service: &dyn Connection, nodes: usize, seconds: usize) -> Opti
     })
 }
 
-/// Fetches the firing alerts, or none if the daemon cannot list them.
-pub(crate) fn fetch_alerts(service: &dyn Connection) -> Vec<Alert> {
-    let mut alerts = service
-        .call(&ListAlerts::default())
-        .unwrap_or_default()
-        .alerts;
-    alerts.retain(|alert| alert.state.is_firing());
-    alerts
-}
-
-pub(crate) fn unsuppressed(alerts: &[Alert]) -> Vec<Alert> {
-    let shown = alerts.iter().filter(|alert| alert.suppressed.is_none());
-    shown.cloned().collect()
-}
-
 /// Fetches the nodes, the zones and the best nodes.
-pub(crate) fn fetch_cluster(
-    service: &dyn Connection,
-    alerts: &[Alert],
-) -> Result<ClusterState, Error> {
-    let critical: BTreeSet<_> = alerts
-        .iter()
-        .filter(|alert| alert.severity == AlertSeverity::Critical)
-        .map(|alert| alert.node.clone())
-        .collect();
+pub(crate) fn fetch_cluster(service: &dyn Connection) -> Result<ClusterState, Error> {
     let nodes = service.call(&NodesQuery::default())?;
     let best = service.call(&BestQuery {
         n: BEST_COUNT,
@@ -363,6 +334,5 @@ pub(crate) fn fetch_cluster(
         nodes,
         best: best.best,
         zones,
-        critical,
     })
 }

@@ -19,8 +19,6 @@ pub struct ClusterState {
     pub best: Vec<BestNode>,
     /// All zones.
     pub zones: Vec<ZoneView>,
-    /// The names of the nodes with a critical alert, even if it is silenced.
-    pub critical: BTreeSet<String>,
 }
 
 /// The facts that memory usage and load are divided by.
@@ -65,8 +63,6 @@ pub(crate) struct Node {
     pub(crate) view: NodeView,
     /// Zero-based rank, if this is one of the best nodes.
     pub(crate) rank: Option<usize>,
-    /// Whether the node has a critical alert.
-    pub(crate) is_critical: bool,
     /// Current levels, to be recorded in the history.
     pub(crate) levels: Levels,
 }
@@ -92,7 +88,7 @@ impl Table {
         let mut nodes: Vec<Node> = cluster
             .nodes
             .into_iter()
-            .map(|v| Node::new(v, &best, &cluster.critical))
+            .map(|v| Node::new(v, &best))
             .collect();
         nodes.sort_by(|a, b| {
             natural_cmp(&a.view.name, &b.view.name).then_with(|| a.view.id.cmp(&b.view.id))
@@ -124,8 +120,7 @@ impl Table {
 }
 
 impl Node {
-    fn new(mut view: NodeView, best: &[Id], critical: &BTreeSet<String>) -> Node {
-        let is_critical = critical.contains(&view.name);
+    fn new(mut view: NodeView, best: &[Id]) -> Node {
         let id = Id::new(&view.id);
         sanitise(&mut view.name);
         sanitise(&mut view.zone);
@@ -142,7 +137,6 @@ impl Node {
 
         let mut node = Node {
             rank: best.iter().position(|b| *b == id),
-            is_critical,
             id,
             view,
             levels: trace::UNKNOWN_LEVELS,
@@ -182,8 +176,7 @@ impl Node {
 
     /// Returns whether the node is up and its vitals are recent.
     pub(crate) fn is_fresh(&self) -> bool {
-        let is_stale = |age: f64| age > STALE_PERIODS * self.view.period_seconds.max(1.0);
-        self.view.state.is_live() && !self.view.age_seconds.is_none_or(is_stale)
+        self.view.state.is_live() && self.view.has_recent_vitals()
     }
 
     pub(crate) fn label<'a>(&'a self, key: &str) -> Option<Cow<'a, str>> {
@@ -210,9 +203,6 @@ impl Node {
         Some(self.vital("net.rx.rate")? + self.vital("net.tx.rate")?)
     }
 }
-
-/// Age, in gossip periods, beyond which vitals count as stale.
-const STALE_PERIODS: f64 = 10.0;
 
 /// Node counts by state, and resources summed over the nodes that are up and report them.
 #[derive(Clone, Debug, Default, PartialEq)]

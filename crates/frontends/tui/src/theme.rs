@@ -1,7 +1,7 @@
 //! Colour themes, adapted to the colour depth of the terminal.
 
-use crate::thresholds::{CAPACITY, Thresholds};
-use peermon_api::State;
+use peermon_api::thresholds::{CAPACITY, Thresholds};
+use peermon_api::{AlertSeverity, State};
 use ratatui::style::{Color, Modifier, Style};
 
 /// A colour theme.
@@ -96,10 +96,16 @@ impl Role {
 
     /// Returns the role of a value that has reached one of two thresholds.
     pub(crate) fn above(value: f64, thresholds: Thresholds) -> Option<Role> {
-        if value >= thresholds.critical {
-            Some(Role::Bad)
-        } else {
-            (value >= thresholds.warning).then_some(Role::Warn)
+        thresholds.severity(value).map(Role::from)
+    }
+}
+
+impl From<AlertSeverity> for Role {
+    fn from(severity: AlertSeverity) -> Role {
+        match severity {
+            AlertSeverity::Critical => Role::Bad,
+            AlertSeverity::Warning => Role::Warn,
+            AlertSeverity::Info => Role::Dim,
         }
     }
 }

@@ -6,11 +6,11 @@ use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, per
 use crate::sort::sort_nodes;
 use clap::ValueEnum;
 use owo_colors::Style;
+use peermon_api::thresholds::CAPACITY;
 use peermon_api::{Connection, ConnectionExt, FactValue, NodeView, NodesQuery, State};
 use peermon_expr::nodeset;
 use peermon_model::Finding;
 use peermon_model::units::vital_rate;
-use peermon_tui::thresholds::CAPACITY;
 use std::collections::BTreeSet;
 use std::io::Write;
 

@@ -134,27 +134,27 @@ fn print_summary(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure
     print_notices(node, output)
 }
 
-/// Prints why the node is drained, avoided or unhealthy, and its other notices.
-pub(super) fn print_notices(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut lines = Vec::new();
-    if let Some(reason) = &node.drained {
-        lines.push(("drained", reason.clone()));
-    }
+/// Prints why the node is avoided or unhealthy, and its notes.
+fn print_notices(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(reason) = &node.avoided {
-        lines.push(("avoided", format!("by this node: {reason}")));
+        output.entry("avoided", &format!("by this node: {reason}"))?;
     }
-    for notice in &node.notices {
+    for notice in node.notices.iter().filter(|n| n.failing_probe().is_some()) {
         let duration = notice
             .seconds
             .map_or_else(String::new, |s| format!(", for {}", seconds(s)));
-        match notice.topic.strip_prefix("health.") {
-            Some(_) => lines.push(("unhealthy", format!("{}{duration}", notice.text))),
-            None => lines.push(("note", format!("{}: {}", notice.topic, notice.text))),
-        }
+        output.entry("unhealthy", &format!("{}{duration}", notice.text))?;
     }
+    print_notes(node, output)
+}
 
-    for (label, text) in lines {
-        output.entry(label, &text)?;
+/// Prints why the node is drained, and the notices that are not about its health.
+pub(super) fn print_notes(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
+    if let Some(reason) = &node.drained {
+        output.entry("drained", reason)?;
+    }
+    for notice in node.notices.iter().filter(|n| n.failing_probe().is_none()) {
+        output.entry("note", &format!("{}: {}", notice.topic, notice.text))?;
     }
     Ok(())
 }

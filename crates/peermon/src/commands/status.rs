@@ -7,9 +7,9 @@ use crate::duration::parse_seconds;
 use crate::each_node::each_node;
 use crate::output::{Cell, Column, Output, Table, age, bytes, rate, sanitise, seconds};
 use owo_colors::Style;
+use peermon_api::problems::{ListProblems, Problem, ProblemList};
 use peermon_api::{
-    Connection, ConnectionExt, CopiesView, GetNode, GetStatus, ListAlerts, NodeView, RetentionView,
-    Status,
+    Connection, ConnectionExt, CopiesView, GetNode, GetStatus, NodeView, RetentionView, Status,
 };
 use peermon_history::api::StoredCopiesQuery;
 use peermon_history::sizing::SizingQuery;
@@ -134,7 +134,7 @@ fn print_overview(
         Err(peermon_api::Error::NotFound(_)) => {}
         Err(error) => output.entry("state", &format!("unknown: {error}"))?,
     }
-    print_problems(&status, output)?;
+    print_daemon_problems(&status, output)?;
     print_summary(&status, output)?;
     let mut addresses = status.api.iter();
     if let Some(address) = addresses.find(|address| address.starts_with("http")) {
@@ -173,35 +173,45 @@ fn print_condition(
     {
         output.entry("health", &format!("{:.0}%", score * 100.0))?;
     }
-    show::print_notices(node, output)?;
+    show::print_notes(node, output)?;
 
-    // Alerts come from other nodes, which may be slow to answer.
+    // Problems include alerts from other nodes, which may be slow to answer.
     output.out.flush()?;
-    output.entry("alerts", &describe_alerts(&node.name, service))
-}
-
-fn describe_alerts(node: &str, service: &dyn Connection) -> String {
-    let list = match service.call(&ListAlerts::default()) {
-        Ok(list) => list,
-        Err(error) => return format!("unknown: {error}"),
-    };
-    let mut firing = Vec::new();
-    for alert in &list.alerts {
-        let text = format!("{} ({})", alert.name, alert.severity.name());
-        if alert.node == node && alert.state.is_firing() && !firing.contains(&text) {
-            firing.push(text);
-        }
-    }
-    if !firing.is_empty() {
-        format!("{}; see `peermon alert list`", firing.join(", "))
-    } else if list.unreachable.iter().any(|name| name == node) {
-        "unknown: they could not be fetched".into()
-    } else {
-        "none firing on this node".into()
+    let node = Some(node.id.clone());
+    match service.call(&ListProblems { node }) {
+        Ok(list) => print_node_problems(&list, output),
+        Err(error) => output.entry("problems", &format!("unknown: {error}")),
     }
 }
 
-fn print_problems(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
+fn print_node_problems(list: &ProblemList, output: &mut Output<'_>) -> Result<(), Failure> {
+    for problem in &list.problems {
+        output.entry(problem.severity.name(), &describe_problem(problem))?;
+    }
+    for warning in &list.warnings {
+        output.entry("note", warning)?;
+    }
+    if list.problems.iter().any(|problem| problem.alert.is_some()) {
+        output.entry("alerts", "`peermon alert list` has the details")?;
+    } else if list.warnings.is_empty() {
+        output.entry("alerts", "none firing on this node")?;
+    }
+    Ok(())
+}
+
+fn describe_problem(problem: &Problem) -> String {
+    let duration = problem.seconds.map(|s| format!(", for {}", seconds(s)));
+    let alert = problem.alert.as_ref().map(|alert| match &alert.suppressed {
+        Some(reason) => format!(" (alert {}: {reason})", alert.name),
+        None => format!(" (alert {})", alert.name),
+    });
+    [Some(problem.message.clone()), duration, alert]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn print_daemon_problems(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
     for (component, problem) in &status.problems {
         output.entry("problem", &format!("{component}: {problem}"))?;
     }
@@ -579,6 +589,20 @@ mod tests {
             },
             terminal(60),
             "status_all_60",
+        );
+    }
+
+    #[test]
+    fn problems_come_from_the_daemon() {
+        let service = FakeService::five_nodes();
+        let (out, _, result) = capture(Screen::PIPE, |output| {
+            let node = service.call(&GetNode::new("replay-busy-with-a-long-name"))?;
+            print_condition(&node, &service, output)
+        });
+        result.expect("command succeeds");
+        assert!(
+            out.contains("critical     a file system is 99 % full"),
+            "{out}"
         );
     }
 

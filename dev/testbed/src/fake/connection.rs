@@ -1,7 +1,9 @@
 //! The endpoints that commands call.
 
 use super::FakeService;
+use peermon_api::problems::{ListProblems, ProblemList, of_cluster, of_node};
 use peermon_api::*;
+use peermon_model::Timestamp;
 
 impl Connection for FakeService {
     fn send(&self, route: &Route, bytes: Vec<u8>) -> Result<Vec<u8>, Error> {
@@ -28,6 +30,7 @@ impl Connection for FakeService {
             }
             "processes" => encode(&self.processes()?),
             "alerts" => encode(&AlertList::default()),
+            "problems" => encode(&self.problems(decode(&bytes)?)?),
             "devices" => encode(&DeviceStats::default()),
             "health" => encode(&self.health()?),
             "status" => encode(&self.status()?),
@@ -84,6 +87,17 @@ impl FakeService {
             vec![notice]
         } else {
             vec![]
+        })
+    }
+
+    fn problems(&self, request: ListProblems) -> Result<ProblemList, Error> {
+        let problems = match request.node {
+            Some(node) => of_node(&self.node(&node)?, &[], &[], Timestamp(0)),
+            None => of_cluster(&self.nodes, &self.zones()?, &[], Timestamp(0)),
+        };
+        Ok(ProblemList {
+            problems,
+            warnings: Vec::new(),
         })
     }
 

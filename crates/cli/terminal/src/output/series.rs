@@ -28,7 +28,7 @@ mod tests {
 
     #[test]
     fn web_ui_has_the_same_thresholds() {
-        use peermon_tui::thresholds::{CAPACITY, HEALTH_LOSS, MEMORY_PRESSURE, TEMPERATURE};
+        use peermon_api::thresholds::{CAPACITY, HEALTH_LOSS, MEMORY_PRESSURE, TEMPERATURE};
 
         let file = include_str!("../../../../../web/src/thresholds.json");
         let web: serde_json::Value = serde_json::from_str(file).expect("valid JSON");

@@ -11,11 +11,11 @@ use peermon_api::State;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
-/// Returns the symbol of a node and its style. A critical alert outranks being up.
-pub(super) fn node_symbol(node: &Node, painter: &Painter<'_>) -> (&'static str, Style) {
-    match node.view.state {
-        State::Alive if node.is_critical => ("▲", painter.style(Role::Bad)),
-        state => (state_symbol(state), painter.palette.state(state)),
+/// Returns the symbol of a node and its style. A problem outranks being up.
+pub(super) fn node_symbol(app: &App, node: &Node, painter: &Painter<'_>) -> (&'static str, Style) {
+    match (node.view.state, app.problems.trouble(node)) {
+        (State::Alive, Some(severity)) => ("▲", painter.style(severity.into())),
+        (state, _) => (state_symbol(state), painter.palette.state(state)),
     }
 }
 

@@ -4,25 +4,20 @@ use super::section::{Item, Section};
 use crate::app::App;
 use crate::table::Node;
 use crate::theme::Role;
-use crate::thresholds::HEALTH_LOSS;
 use crate::units;
-use peermon_api::{HealthResponse, NoticeView, State};
+use peermon_api::thresholds::HEALTH_LOSS;
+use peermon_api::{HealthResponse, State};
 use ratatui::style::Style;
 
 /// Maximum number of unreachable peers listed. `peermon status --health` shows all of them.
 const PEERS_MAX: usize = 5;
-
-/// Returns whether a notice reports a self-probe failure.
-pub(super) fn is_probe_failure(notice: &NoticeView) -> bool {
-    notice.topic.split('.').next() == Some("health")
-}
 
 pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
     let mut section = Section::new("Health");
     let bad = app.palette.style(Role::Bad);
     let warn = app.palette.style(Role::Warn);
     let score = n.vital("health");
-    let is_severe = score.is_some_and(|t| t < 0.5);
+    let is_severe = score.is_some_and(|score| 1.0 - score >= HEALTH_LOSS.critical);
     let health = app.node.health();
     let elapsed = (app.now - app.node.updated_at).as_secs_f64();
 
@@ -30,11 +25,13 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
     section
         .items
         .push(Item::Entry("status".into(), text, style));
-    for notice in n.view.notices.iter().filter(|n| is_probe_failure(n)) {
+    for notice in &n.view.notices {
+        let Some(probe) = notice.failing_probe() else {
+            continue;
+        };
         let since = notice.seconds.map_or(String::new(), |s| {
             format!(", for {}", units::age(s + app.table_age()))
         });
-        let probe = notice.topic.split('.').nth(1).unwrap_or("probe");
         section.items.push(Item::Entry(
             probe.into(),
             format!("{}{since}", notice.text),
@@ -87,7 +84,12 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
 fn status(app: &App, n: &Node) -> (String, Style) {
     let format_age = |seconds: f64| units::age(seconds + app.table_age());
     let role = |role| app.palette.style(role);
-    let failures = || n.view.notices.iter().filter(|n| is_probe_failure(n));
+    let failures = || {
+        n.view
+            .notices
+            .iter()
+            .filter(|n| n.failing_probe().is_some())
+    };
     let duration = failures()
         .filter_map(|n| n.seconds)
         .reduce(f64::max)

@@ -238,7 +238,7 @@ fn node(app: &App, n: &Node, slots: &[Slot], painter: &mut Painter<'_>, row: Rec
         let style = painter.style(Role::Best);
         painter.text(0, y, 1, "★", style);
     }
-    let (symbol, style) = node_symbol(n, painter);
+    let (symbol, style) = node_symbol(app, n, painter);
     painter.text(1, y, 1, symbol, style);
 
     for s in slots {

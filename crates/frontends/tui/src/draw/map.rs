@@ -76,8 +76,9 @@ fn cell(
     let column = &COLUMNS[app.colour];
     let level = column.level(n).filter(|_| n.is_fresh());
     let is_down = n.view.state == State::Down;
-    let is_critical = n.is_critical && n.view.state == State::Alive;
-    let trouble = is_critical.then_some(Role::Bad).or(column.trouble(n));
+    let problem = app.problems.trouble(n);
+    let problem = problem.filter(|_| n.view.state == State::Alive);
+    let trouble = problem.map(Role::from).or(column.trouble(n));
     let style = match (level, trouble) {
         (Some(_), Some(role)) => painter.palette.trouble_cell(role),
         (Some(level), None) => painter.palette.cell(level),
@@ -95,7 +96,7 @@ fn cell(
         }
     });
     let symbol = match (n.rank, n.view.state) {
-        _ if is_critical => "▲",
+        _ if problem.is_some() => "▲",
         (Some(_), _) => "★",
         (_, State::Alive) if level.is_some() => shade,
         (_, state) => state_symbol(state),

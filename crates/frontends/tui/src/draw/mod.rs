@@ -1,6 +1,5 @@
 //! Renders the UI state into a buffer.
 
-mod alerts;
 mod charts;
 mod devices;
 mod dialog;
@@ -10,6 +9,7 @@ mod list;
 mod map;
 mod node;
 mod overlay;
+mod problems;
 mod processes;
 mod section;
 mod spark;
@@ -41,7 +41,7 @@ const FULL_HEADER_MIN_WIDTH: u16 = 64;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Areas {
     pub(crate) header: Rect,
-    alerts: Rect,
+    problems: Rect,
     waiting: Rect,
     /// The column titles, or the map's legend.
     pub(crate) titles: Rect,
@@ -58,9 +58,9 @@ pub(crate) fn areas(app: &App) -> Areas {
         (_, w, h) if w >= FULL_HEADER_MIN_WIDTH && h >= FULL_HEADER_MIN_HEIGHT => 3,
         _ => 2,
     };
-    let alerts = alerts::height(app);
+    let problems = problems::height(app);
     let waiting = waiting::height(app);
-    let top = header + alerts + waiting;
+    let top = header + problems + waiting;
     let titles = u16::from(!matches!(app.page, Page::Node(..) | Page::Process(..)) && height >= 2);
     let footer = match app.overlay {
         Overlay::Prompt(_) => 4,
@@ -78,8 +78,8 @@ pub(crate) fn areas(app: &App) -> Areas {
     let body = height - top - titles - footer;
     Areas {
         header: row(0, header),
-        alerts: row(header, alerts),
-        waiting: row(header + alerts, waiting),
+        problems: row(header, problems),
+        waiting: row(header + problems, waiting),
         titles: row(top, titles),
         body: row(top + titles, body),
         footer: row(height - footer, footer),
@@ -95,7 +95,7 @@ impl App {
         };
         let areas = areas(self);
         header::draw(self, &mut painter, areas.header);
-        alerts::draw(self, &mut painter, areas.alerts);
+        problems::draw(self, &mut painter, areas.problems);
         waiting::draw(self, &mut painter, areas.waiting);
         match (&self.table, self.page) {
             (None, _) => header::waiting(self, &mut painter, areas.body),

@@ -7,7 +7,6 @@ use crate::app::{App, Page};
 use crate::connection::UNRESPONSIVE_AFTER;
 use crate::table::{Id, Node, Table};
 use crate::theme::Role;
-use crate::thresholds::HEALTH_LOSS;
 use crate::trace::Trace;
 use crate::units;
 use peermon_api::gpus::GpuStatus;
@@ -136,7 +135,7 @@ fn draw_heading(app: &App, n: &Node, painter: &mut Painter<'_>, width: u16) {
     let state = painter.palette.state(v.state);
     let dim = painter.style(Role::Dim);
     let best = painter.style(Role::Best);
-    let (symbol, symbol_style) = node_symbol(n, painter);
+    let (symbol, symbol_style) = node_symbol(app, n, painter);
     let mut spans = vec![
         (format!(" {symbol} "), symbol_style),
         (v.name.clone(), painter.style(Role::Strong)),
@@ -177,27 +176,23 @@ fn draw_heading(app: &App, n: &Node, painter: &mut Painter<'_>, width: u16) {
             format!(", interval {}", units::seconds(v.period_seconds)),
             dim,
         ),
-        (format!(". {}", status(n)), Style::new()),
+        (format!(". {}", status(app, n)), Style::new()),
     ];
     painter.spans(0, 1, width, &spans);
 }
 
-/// Summarises the node's state and health.
-fn status(n: &Node) -> String {
-    match (n.view.state, n.vital("health")) {
-        (State::Suspect, _) => "Missed its last update.".into(),
-        (State::Down, _) => "Down; showing last known values.".into(),
-        (State::Off, _) => "Off; showing last known values.".into(),
-        (State::Left, _) => "Stopped.".into(),
-        (State::Stale, _) => "Zone unreachable; showing last known values.".into(),
-        (State::Alive, Some(h)) if h <= 0.0 => "Unhealthy.".into(),
-        (State::Alive, Some(h)) if h < 1.0 - HEALTH_LOSS.warning => {
-            format!("Degraded (health score {}).", units::percent(h))
-        }
-        (State::Alive, _) if n.view.drained.is_some() => "Drained.".into(),
-        (State::Alive, _) if n.view.avoided.is_some() => "Avoided by the local node.".into(),
-        (State::Alive, Some(_)) => "Healthy.".into(),
-        (State::Alive, None) => String::new(),
+/// Summarises the node's state. Its problems are listed above the page.
+fn status(app: &App, n: &Node) -> &'static str {
+    match n.view.state {
+        State::Suspect => "Missed its last update.",
+        State::Down => "Down; showing last known values.",
+        State::Off => "Off; showing last known values.",
+        State::Left => "Stopped.",
+        State::Stale => "Zone unreachable; showing last known values.",
+        State::Alive if app.problems.trouble(n).is_some() => "Needs attention.",
+        State::Alive if n.view.drained.is_some() => "Drained.",
+        State::Alive if app.problems.is_complete() => "No problems.",
+        State::Alive => "",
     }
 }
 
@@ -387,7 +382,7 @@ fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<
     }
 
     let mut notices = Section::new("Notes");
-    let others = v.notices.iter().filter(|n| !health::is_probe_failure(n));
+    let others = v.notices.iter().filter(|n| n.failing_probe().is_none());
     others.for_each(|notice| notices.entry(&notice.topic, Some(notice.text.clone())));
 
     let mut labels = Section::new("Labels");

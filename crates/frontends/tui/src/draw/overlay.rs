@@ -182,7 +182,7 @@ pub(super) fn help(scroll: usize, painter: &mut Painter<'_>, screen: Rect) {
         .map(|(key, text)| (key, text, Style::new()))
         .collect();
     lines.push(("", String::new(), dim));
-    let symbols = "● up ▲ critical ◐ suspect ◌ stale ✖ down ○ stopped ★ best".to_string();
+    let symbols = "● up ▲ problem ◐ suspect ◌ stale ✖ down ○ stopped ★ best".to_string();
     lines.push(("symbols", symbols, dim));
 
     for (y, (key, text, style)) in (inner.y..inner.bottom()).zip(lines.iter().skip(scroll)) {

@@ -1,4 +1,4 @@
-//! One line about the jobs that wait for their turn, below the alerts.
+//! One line about the jobs that wait for their turn, below the problems.
 
 use super::Painter;
 use crate::app::{App, Page};

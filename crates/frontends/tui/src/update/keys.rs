@@ -234,7 +234,7 @@ impl App {
             KeyCode::Char('-') => self.step_refresh_interval(1),
             KeyCode::Char('a') => self.open_dialog(|app| {
                 let node = app.current_node().map(|node| node.view.name.as_str());
-                Dialog::silence(&app.alerts, node)
+                Dialog::silence(&app.problems.list, node)
             }),
             KeyCode::Char('d') => {
                 self.open_dialog(|app| Some(Dialog::drain(&app.current_node()?.view)));

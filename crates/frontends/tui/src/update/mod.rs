@@ -8,6 +8,7 @@ use crate::app::{App, Effect, Input, Overlay, Page};
 use crate::draw;
 use crate::filter::Filter;
 use crate::prepared::PreparedTable;
+use crate::problems::Problems;
 use peermon_expr::Error;
 use peermon_model::Instant;
 
@@ -30,9 +31,8 @@ impl App {
                 return false;
             }
             Input::Table(prepared) => self.update_table(*prepared),
-            Input::Alerts(alerts) if alerts == self.alerts => return false,
-            Input::Alerts(alerts) => {
-                self.alerts = alerts;
+            Input::Problems(list) => {
+                self.problems = Problems::new(list);
                 self.scroll_to_cursor();
             }
             Input::WaitingJobs(list) => {

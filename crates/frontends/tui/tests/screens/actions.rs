@@ -14,8 +14,9 @@ fn performed(ui: &mut Harness) -> Vec<Action> {
 #[test]
 fn silence_asks_which_alert_and_shows_a_refusal() {
     let mut ui = Harness::with_cluster(12, &Options::default(), (80, 24));
-    let alerts = vec![alert("disk-full", "node-2"), alert("quorum", "")];
-    ui.send(Input::Alerts(alerts));
+    let alerts = [alert("disk-full", "node-2"), alert("quorum", "")];
+    let nodes = fixtures::cluster(3, 0).nodes;
+    ui.send(problems_of(&nodes, &alerts));
     ui.press(r#"a "new disk" tab "soon" enter"#);
     assert_snapshot!("silence_dialog", ui.screen());
     assert_eq!(performed(&mut ui), []);
@@ -50,10 +51,13 @@ fn long_alert_keeps_its_node_and_the_start_of_its_message() {
     early.message = format!("node-2 has a fault: {filler}");
     let mut late = alert("late", "node-3");
     late.message = format!("A fault: {filler} on node-3");
-    ui.send(Input::Alerts(vec![early, late]));
+    ui.send(problems_of(&[], &[early, late]));
 
     let screen = ui.screen();
-    assert!(screen.contains("▲ early  node-2 has a fault"), "{screen}");
+    assert!(
+        screen.contains("▲ early on node-2  has a fault"),
+        "{screen}"
+    );
     assert!(screen.contains("▲ late on node-3  A fault"), "{screen}");
 }
 

@@ -7,8 +7,9 @@ mod properties;
 mod views;
 
 use insta::assert_snapshot;
+use peermon_api::problems::{self, ProblemList};
 use peermon_api::{Alert, AlertSeverity, AlertState, Error};
-use peermon_model::Instant;
+use peermon_model::{Instant, Timestamp};
 use peermon_targets::{TargetList, TargetPort, TargetView};
 use peermon_tui::{
     Action, App, Backfill, ClusterState, ColourDepth, Effect, HistorySeries, Input, NodeStats,
@@ -179,4 +180,12 @@ fn alert(name: &str, node: &str) -> Alert {
         severity: AlertSeverity::Critical,
         ..Alert::default()
     }
+}
+
+/// Returns what a daemon with these nodes and alerts would list.
+fn problems_of(nodes: &[peermon_api::NodeView], alerts: &[Alert]) -> Input {
+    Input::Problems(ProblemList {
+        problems: problems::of_cluster(nodes, &[], alerts, Timestamp(0)),
+        warnings: Vec::new(),
+    })
 }

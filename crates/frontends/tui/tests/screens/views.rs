@@ -495,6 +495,7 @@ fn colour_and_markers_follow_trouble_but_not_load() {
     let show = |cluster: &ClusterState| {
         let mut ui = Harness::empty(&options, (120, 10));
         ui.send(Input::Table(Box::new(cluster.clone().into())));
+        ui.send(problems_of(&cluster.nodes, &[]));
         let screen = ui.screen();
         let cells = &ui.terminal.backend().buffer().content;
         let is_alarming = |colour| [Color::Red, Color::Yellow].contains(&colour);
@@ -509,9 +510,27 @@ fn colour_and_markers_follow_trouble_but_not_load() {
     assert!(screen.contains(&format!("★● {name}")), "{screen}");
     assert_eq!(alarming, "");
 
-    cluster.nodes[2].vitals.insert("fs.used.max".into(), 0.99);
-    assert_eq!(show(&cluster).1, "99%");
-    cluster.critical.insert(name.clone());
+    cluster.nodes[1].vitals.insert("fs.used.max".into(), 0.92);
+    assert_eq!(show(&cluster).1, "92%");
+    cluster.nodes[1].vitals.insert("fs.used.max".into(), 0.99);
     let (screen, _) = show(&cluster);
     assert!(screen.contains(&format!("★▲ {name}")), "{screen}");
+    let line = format!("▲ {name}  a file system is 99 % full");
+    assert!(screen.contains(&line), "{screen}");
+}
+
+#[test]
+fn node_has_no_problems_only_if_the_list_is_complete() {
+    let mut ui = Harness::on_local_node(3, (120, 30));
+    assert!(!ui.screen().contains("No problems."));
+    ui.send(Input::Problems(ProblemList::default()));
+    assert!(ui.screen().contains("No problems."));
+
+    ui.send(Input::Problems(ProblemList {
+        problems: Vec::new(),
+        warnings: vec!["alerts are missing".into()],
+    }));
+    let screen = ui.screen();
+    assert!(screen.contains("? alerts are missing"), "{screen}");
+    assert!(!screen.contains("No problems."), "{screen}");
 }

@@ -1,6 +1,8 @@
-//! The values from which `top`, tables and the web UI show trouble. Utilisation alone is none.
+//! The values from which a quantity means trouble. Utilisation alone is none.
 //!
 //! The web UI reads the same numbers from `web/src/thresholds.json`, which a test compares.
+
+use crate::AlertSeverity;
 
 /// The values from which a quantity is shown as a warning and as critical.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -9,6 +11,17 @@ pub struct Thresholds {
     pub warning: f64,
     /// The lowest value that is critical.
     pub critical: f64,
+}
+
+impl Thresholds {
+    /// Returns the severity of a value that has reached one of the thresholds.
+    pub fn severity(self, value: f64) -> Option<AlertSeverity> {
+        if value >= self.critical {
+            Some(AlertSeverity::Critical)
+        } else {
+            (value >= self.warning).then_some(AlertSeverity::Warning)
+        }
+    }
 }
 
 /// The fraction of memory or storage that is in use.
