@@ -76,7 +76,7 @@ impl Call for ListServices {
 pub struct ServiceList {
     /// Sorted by service, then with healthy instances and the least loaded nodes first.
     pub instances: Vec<ServiceInstance>,
-    /// Why the instances of some live nodes are missing, with one message per node.
+    /// Why instances are missing, with one message for each node or summarised zone.
     pub warnings: Vec<String>,
 }
 

@@ -6,7 +6,7 @@ use crate::validate::{self, INSTANCES_MAX};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
-use peermon_model::{Extension, NodeEntry, NodeId, Snapshot};
+use peermon_model::{Extension, MemberState, NodeEntry, NodeId, Snapshot};
 use peermon_runtime::{Context, PullSource, Pulled, Puller, is_live};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -135,19 +135,33 @@ impl Catalogue {
         let table = self.cx.host.table();
         let sources = self.puller.sources();
         let entries = sources.borrow();
-        let warning = |node: &NodeEntry| {
+        let reason = |node: &NodeEntry| {
+            if matches!(node.state, MemberState::Down | MemberState::Stale) {
+                let had_services = node.record.extensions.contains_key(&Extension::SERVICES);
+                return (had_services && !node.hidden)
+                    .then(|| format!("the node is {}", node.state.name()));
+            }
             let entry = entries.get(&node.record.id)?;
-            let reason = match &entry.failure {
-                Some(error) => error.to_string(),
-                None if entry.pull.is_pulling() && entry.pull.copied().is_none() => {
-                    "no response yet".into()
-                }
-                None => return None,
-            };
-            let name = &node.record.name;
-            Some(format!("cannot list the services on {name}: {reason}"))
+            let is_first_pull = entry.pull.is_pulling() && entry.pull.copied().is_none();
+            let failure = entry.failure.as_ref().map(ToString::to_string);
+            failure.or_else(|| is_first_pull.then(|| "no response yet".into()))
         };
-        table.nodes.iter().filter_map(warning).collect()
+        let of_nodes = table.nodes.iter().filter_map(|node| {
+            let name = &node.record.name;
+            Some(format!(
+                "cannot list the services on {name}: {}",
+                reason(node)?
+            ))
+        });
+
+        let summarised = table.zones.iter().filter(|z| z.partial && !z.is_local);
+        let of_zones = summarised.map(|zone| {
+            format!(
+                "zone {} is summarised, so only the services on its listed nodes are known",
+                zone.name
+            )
+        });
+        of_nodes.chain(of_zones).collect()
     }
 
     /// Explains why an instance is no longer listed.

@@ -69,6 +69,9 @@ async fn watchers_see_changes_expiry_and_node_failure() -> Result<(), Error> {
     cluster.crash(1);
     let expected = "Removed n1 the node's state is down";
     assert_eq!(next(&mut events).await, expected);
+    let list = cluster.node(0).call(&ListServices::default()).await?;
+    let expected = ["cannot list the services on n1: the node is down"];
+    assert_eq!(list.warnings, expected);
     Ok(())
 }
 
