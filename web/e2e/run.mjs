@@ -385,7 +385,7 @@ await step("the Services view lists and filters instances", async () => {
   const panel = page.getByRole("region", { name: "api" });
   await panel.getByText("healthy", { exact: true }).first().waitFor();
   await page.getByLabel("Filter services").fill("here-1");
-  await panel.getByText("of 1 healthy").waitFor();
+  await panel.getByRole("row").nth(2).waitFor({ state: "detached" });
   // Keyboard shortcuts do not apply while a field has focus.
   await page.getByLabel("Filter services").blur();
 });
@@ -416,12 +416,12 @@ const VIEWS = Object.entries({
   "#/node/replay-busy-compute?last=86400": ".chart canvas",
   "#/node/here-1?tab=processes": ".processes",
   "#/which": ".ranking",
-  "#/workloads": "[aria-label=Workloads] td",
+  "#/compare": "[aria-label=Groups] td",
   "#/jobs": "[aria-label='Unused allocation'] td",
   "#/jobs/4712": ".chart canvas",
-  "#/compare": "[aria-label=Groups] td",
-  "#/dashboards": ".chart canvas",
   "#/gpus": ".gpu-cells li",
+  "#/workloads": "[aria-label=Workloads] td",
+  "#/dashboards": ".chart canvas",
   "#/storage": ".chart canvas",
   "#/switches": ".chart:not([data-state=loading])",
   "#/saved": "[aria-label='Saved dashboards'] td",
@@ -456,7 +456,7 @@ async function openView(hash, loaded) {
 }
 
 /** Opens a tab whose cluster is one idle node with the given vitals, saturated if `busy`. */
-async function openWithNode(vitals, busy, facts = {}, drained = undefined) {
+async function openWithNode(vitals, busy, facts = {}, drained = undefined, problem = undefined) {
   const [node] = await (await fetch(`${local.http}/api/v1/nodes`)).json();
   const values = { health: 1, "net.rx.rate": 0, "net.tx.rate": 0, ...vitals };
   const view = { ...node, facts: { ...node.facts, ...facts }, notices: [], drained };
@@ -470,6 +470,10 @@ async function openWithNode(vitals, busy, facts = {}, drained = undefined) {
 
   const tab = await page.context().newPage();
   await tab.route("**/api/v1/best?*", (route) => route.fulfill({ json: { best, left_out: [] } }));
+  const problems = problem ? [{ node: node.name, node_id: node.id, ...problem }] : [];
+  await tab.route("**/api/v1/problems*", (route) =>
+    route.fulfill({ json: { problems, warnings: [] } }),
+  );
   // The node has no history, so its charts show the gossiped vitals.
   await tab.route("**/api/v1/query?*", (route) => route.fulfill({ status: 404 }));
   await tab.route("**/api/v1/series?*", (route) => {
@@ -517,15 +521,21 @@ await step("the best node is starred, with a warning if it is saturated", async 
 });
 
 await step("a job among the workloads leads to its report", async () => {
-  await page.evaluate(() => (location.hash = "#/workloads?filter=sample"));
+  await page.evaluate(() => (location.hash = "#/workloads?filter=SAMPLE"));
   await page.getByRole("row", { name: /sample-web.*container/ }).waitFor();
+  await page.getByLabel("Period").selectOption("Last hour");
+  const totals = page.getByRole("region", { name: "Totals by user" });
+  await totals.getByRole("columnheader", { name: "CPU time" }).waitFor();
+  await totals.getByRole("row", { name: /^ada job \d/ }).waitFor();
   await page.getByRole("link", { name: "4712" }).first().click();
   await page.getByText("The job used 1 of 16 CPUs; ask for fewer.").waitFor();
   await page.getByRole("img", { name: /CPUs in use: .*requested 16/ }).waitFor();
 });
 
 await step("a full file system appears in the problems, the table and the charts", async () => {
-  const tab = await openWithNode({ "fs.used.max": 0.99, "disk.busy": 0 }, false);
+  const problem = { tag: "disk", message: "a file system is 99 % full", severity: "critical" };
+  const vitals = { "fs.used.max": 0.99, "disk.busy": 0 };
+  const tab = await openWithNode(vitals, false, {}, undefined, problem);
   await tab.locator(".rows td.critical", { hasText: /^99 ?%/ }).waitFor();
   await tab
     .getByRole("img", { name: /^99 ?% full/ })
@@ -544,10 +554,9 @@ await step("a full file system appears in the problems, the table and the charts
   await tab.close();
 });
 
-await step("a drained node is marked as such, but is not a problem", async () => {
+await step("a drained node is marked as such", async () => {
   const tab = await openWithNode({}, false, {}, "not for jobs");
   await tab.locator(".rows td", { hasText: /^drained$/ }).waitFor();
-  assert.equal(await tab.locator(".problems li", { hasText: /drained/ }).count(), 0);
   await tab.locator(".rows").getByRole("link").first().click();
   await tab.getByText("Drained: not for jobs").waitFor();
   await tab.close();
@@ -623,21 +632,16 @@ await step("the navigation leads to every view", async () => {
 await step("an alert on the overview leads to the diagnosis of its node", async () => {
   const tab = await page.context().newPage();
   const evidence = { processes: ["stress (PID 7)"] };
-  const alert = (node, message, state) => ({
-    id: node,
-    name: "heat",
-    node,
-    message,
-    state,
-    evidence,
-    severity: "critical",
-  });
-  const alerts = [alert("here-2", "too hot", "firing"), alert("here-1", "not yet", "pending")];
-  await tab.route("**/api/v1/alerts", (route) => route.fulfill({ json: { alerts } }));
+  const alert = { id: "1", name: "heat", node: "here-2", state: "firing", evidence };
+  const { id: node_id } = await (await fetch(`${local.http}/api/v1/nodes/here-2`)).json();
+  const problems = [{ node: "here-2", node_id, message: "too hot", severity: "critical", alert }];
+  await tab.route("**/api/v1/alerts", (route) => route.fulfill({ json: { alerts: [alert] } }));
+  await tab.route("**/api/v1/problems*", (route) =>
+    route.fulfill({ json: { problems, warnings: [] } }),
+  );
   await tab.goto(local.http);
   const problem = tab.locator(".problems li.severe", { hasText: "too hot" });
   await problem.waitFor();
-  assert.equal(await tab.getByText("not yet").count(), 0);
   const marked = tab.locator(".rows tr", { hasText: "here-2" });
   await marked.getByRole("img", { name: "critical" }).waitFor();
   assert.doesNotMatch(await marked.innerText(), /●/);

@@ -1,5 +1,7 @@
 //! Runs the scripts in `web/e2e` that test the web UI of a demo cluster in headless Chromium.
 
+mod large_cluster;
+
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{find_program, report, skip};
 use std::path::Path;
@@ -35,7 +37,35 @@ fn dashboard_is_built_shared_and_survives_its_node() -> Result<()> {
     run("e2e/dashboards.mjs")
 }
 
+#[test]
+#[ignore = "system: starts a daemon and a browser"]
+fn jobs_are_found_explained_and_cancelled() -> Result<()> {
+    run("e2e/jobs.mjs")
+}
+
+#[test]
+#[ignore = "system: starts two daemons and a browser"]
+fn values_are_current_or_marked_with_few_and_many_nodes() -> Result<()> {
+    large_cluster::serve(|url| run_with("e2e/current.mjs", &[url]))
+}
+
+#[test]
+#[ignore = "system: needs a browser"]
+fn forms_change_only_what_the_user_changed() -> Result<()> {
+    run("e2e/forms.mjs")
+}
+
+#[test]
+#[ignore = "system: starts a daemon and a browser"]
+fn panels_show_present_values_or_a_reason() -> Result<()> {
+    run("e2e/panels.mjs")
+}
+
 fn run(script: &str) -> Result<()> {
+    run_with(script, &[])
+}
+
+fn run_with(script: &str, arguments: &[&str]) -> Result<()> {
     let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../web");
     if let Some(reason) = missing_prerequisite(&web) {
         skip(reason);
@@ -45,6 +75,7 @@ fn run(script: &str) -> Result<()> {
     let out = Command::new("node")
         .arg(script)
         .arg(PROGRAM)
+        .args(arguments)
         .current_dir(&web)
         .output()
         .context("running node")?;

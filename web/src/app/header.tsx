@@ -2,8 +2,9 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useAlertPolling } from "../cluster/alerts";
-import { connection, partial } from "../cluster/live";
-import { byName, type Node, table, tick } from "../cluster/store";
+import { connection } from "../cluster/live";
+import { byName, type Node, table, tick, zones } from "../cluster/store";
+import { totalsOf } from "../cluster/totals";
 import { Prose, StateMark } from "../components";
 import { dark, navigate, nodeUrl, route, type Theme, theme } from "../dom";
 import * as u from "../units";
@@ -182,18 +183,18 @@ export function Banner() {
 /** Shows cluster-wide totals. */
 function Totals() {
   void tick.value;
-  const t = table.totals();
+  const t = totalsOf(table.list(), zones.value);
   const s = t.states;
-  const bound = partial.value ? "≥ " : "";
+  const { bound, listedBound, upBound } = t;
   const others = (["suspect", "stale", "down", "stopped", "off"] as const).filter((k) => s[k] > 0);
   return (
-    <div class="totals" role="group" aria-label="Cluster totals">
+    <div class="totals" role="group" aria-label="Cluster totals" title={t.gaps.join(" ")}>
       <span>
         <span class="state-alive" aria-hidden="true">
           ●
         </span>{" "}
         <b>
-          {bound}
+          {upBound}
           {u.integer(s.alive + s.suspect)}
         </b>{" "}
         up
@@ -215,19 +216,19 @@ function Totals() {
       <span>
         load{" "}
         <b>
-          {bound}
+          {listedBound}
           {u.optional(t.load, u.number)}
         </b>
       </span>
       <span>
         network ↓{" "}
         <b>
-          {bound}
+          {listedBound}
           {u.optional(t.rx, u.vitalRate)}
         </b>{" "}
         ↑{" "}
         <b>
-          {bound}
+          {listedBound}
           {u.optional(t.tx, u.vitalRate)}
         </b>
       </span>

@@ -1,6 +1,6 @@
-// The alerts that need attention, polled once for the navigation bar and the overview.
+// The alerts that need attention, polled once for all views.
 
-import { computed, signal } from "@preact/signals";
+import { signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { useQuery } from "../api/endpoints";
 import type { Alert } from "../api/types";
@@ -11,14 +11,6 @@ const REFRESH_MS = 5_000;
 
 /** `alerts` is ordered by severity, and undefined until the first response. */
 export const firing = signal<{ alerts?: Alert[]; error?: string }>({});
-
-/** The firing alerts by the name of their node or target. */
-export const alertsByNode = computed(() => {
-  const groups = new Map<string, Alert[]>();
-  for (const alert of firing.value.alerts ?? [])
-    if (!groups.get(alert.node)?.push(alert)) groups.set(alert.node, [alert]);
-  return groups;
-});
 
 /** Returns a link from an annotation, unless it could run code. */
 export const webUrl = (text: string | undefined) =>

@@ -6,7 +6,17 @@ import { query } from "../api/endpoints";
 import { authorization } from "../api/session";
 import type { LiveUpdate } from "../api/types";
 import { TRACES, type TraceName } from "./levels";
-import { backfillTrace, best, CELL_SECONDS, CELLS, TRACE_METRICS, table, tick } from "./store";
+import { pollProblems } from "./problems";
+import {
+  backfillTrace,
+  best,
+  CELL_SECONDS,
+  CELLS,
+  TRACE_METRICS,
+  table,
+  tick,
+  zones,
+} from "./store";
 
 export type Connection =
   | { state: "loading" }
@@ -30,8 +40,8 @@ const RETRY_MAX_MS = 8_000;
  * all tabs.
  */
 const HIDDEN_MS = 20_000;
-/** Polling interval for the best nodes. */
-const BEST_MS = 3_000;
+/** Polling interval for the best nodes, the zones and the problems. */
+const POLL_MS = 3_000;
 /** Number of nodes marked as best. */
 export const BEST_COUNT = 3;
 
@@ -41,8 +51,6 @@ export const streamCount = signal(0);
 /** The active filter expression, and the error for the last one that the daemon rejected. */
 export const where = signal("");
 export const filterError = signal("");
-/** Whether any zone lists only some of its nodes, which makes totals lower bounds. */
-export const partial = signal(false);
 /** Bytes streamed per second, and the time taken to apply the last batch. */
 export const cost = signal({ bytes: 0, applyMs: 0 });
 
@@ -72,8 +80,7 @@ export function startLiveUpdates(): void {
   // A tab opened in the background gets no initial event.
   onVisibilityChange();
 
-  setInterval(() => void pollBest(), BEST_MS);
-  setInterval(() => void pollZones(), ZONES_MS);
+  setInterval(poll, POLL_MS);
   setInterval(() => {
     cost.value = { ...cost.value, bytes };
     bytes = 0;
@@ -167,6 +174,7 @@ async function readStream(
   let first = true;
   const onBatch = (live: LiveUpdate) => {
     const started = now();
+    const changesState = table.changesState(live);
     table.applyBatch(live, first);
     lastBatch = now();
     cost.value = { ...cost.value, applyMs: lastBatch - started };
@@ -177,10 +185,9 @@ async function readStream(
       onFirstBatch();
       streamCount.value += 1;
       onOpen();
-      void pollBest();
-      void pollZones();
       void backfill();
     }
+    if (first || changesState) poll();
     first = false;
   };
   await readEvents(response, onBatch, (length) => {
@@ -203,25 +210,14 @@ function checkConnection(): void {
   if (c.state === "lost" || c.state === "stalled") tick.value += 1;
 }
 
-async function pollBest(): Promise<void> {
+/** Updates what the daemon derives from the table. */
+function poll(): void {
   if (connection.value.state !== "live" || document.hidden) return;
-  try {
-    best.value = (await query("best", { n: BEST_COUNT, top_tier: true })).best;
-  } catch {
-    // The stream reports connection problems.
-  }
-}
-
-/** Polling interval for zones. */
-const ZONES_MS = 10_000;
-
-async function pollZones(): Promise<void> {
-  if (connection.value.state !== "live" || document.hidden) return;
-  try {
-    partial.value = (await query("zones")).some((z) => z.partial);
-  } catch {
-    // The stream reports connection problems.
-  }
+  // The stream reports connection problems.
+  const ignore = () => {};
+  query("best", { n: BEST_COUNT, top_tier: true }).then((list) => (best.value = list.best), ignore);
+  query("zones").then((list) => (zones.value = list), ignore);
+  void pollProblems();
 }
 
 let latestBackfill = 0;

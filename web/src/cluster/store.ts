@@ -1,7 +1,7 @@
 // The client-side cluster table, with two minutes of history for sparklines.
 
 import { signal } from "@preact/signals";
-import type { BestNode, LiveUpdate, NodeView, SeriesResponse, State } from "../api/types";
+import type { BestNode, LiveUpdate, NodeView, SeriesResponse, ZoneView } from "../api/types";
 import { LEVELS, TRACES, type TraceName, trafficLevel } from "./levels";
 
 /** Seconds averaged per sparkline cell, and the number of cells retained. */
@@ -127,21 +127,6 @@ export class Node {
   }
 }
 
-export interface Totals {
-  states: Record<State, number>;
-  threads: number;
-  /** Threads of the nodes that report CPU utilisation, and how many of them are busy. */
-  measuredThreads: number;
-  busy: number;
-  memTotal: number;
-  memUsed: number;
-  /** These are null if no node reports them. */
-  load: number | null;
-  rx: number | null;
-  tx: number | null;
-  gpus: number;
-}
-
 class Table {
   nodes = new Map<string, Node>();
   metrics: string[] = [];
@@ -151,6 +136,11 @@ class Table {
 
   metricIndex(name: string): number | undefined {
     return this.index.get(name);
+  }
+
+  /** Returns whether a batch changes the state of a node. */
+  changesState(live: LiveUpdate): boolean {
+    return !!live.nodes?.some(({ node }) => this.nodes.get(node.id)?.view.state !== node.state);
   }
 
   /** Applies a batch. The first batch of a stream replaces the whole table. */
@@ -197,45 +187,6 @@ class Table {
 
   list(): Node[] {
     return [...this.nodes.values()];
-  }
-
-  totals(): Totals {
-    const states = { alive: 0, suspect: 0, stale: 0, down: 0, stopped: 0, off: 0 };
-    const t: Totals = {
-      states,
-      threads: 0,
-      measuredThreads: 0,
-      busy: 0,
-      memTotal: 0,
-      memUsed: 0,
-      load: null,
-      rx: null,
-      tx: null,
-      gpus: 0,
-    };
-    for (const n of this.nodes.values()) {
-      states[n.view.state] += 1;
-      if (!n.up) continue;
-      const threads = n.fact("cpu.threads") ?? 0;
-      const busy = n.vital("cpu.busy");
-      const total = n.fact("mem.total");
-      const free = n.vital("mem.available");
-
-      t.threads += threads;
-      t.gpus += n.fact("gpu.count") ?? 0;
-      if (busy !== null) {
-        t.measuredThreads += threads;
-        t.busy += busy * threads;
-      }
-      if (total !== null && free !== null) {
-        t.memTotal += total;
-        t.memUsed += total - free;
-      }
-      t.load = add(t.load, n.vital("load.1"));
-      t.rx = add(t.rx, n.vital("net.rx.rate"));
-      t.tx = add(t.tx, n.vital("net.tx.rate"));
-    }
-    return t;
   }
 
   /** Returns the weighted mean of a trace over the nodes that are up, for each cell. */
@@ -318,6 +269,8 @@ export const table = new Table();
 export const tick = signal(0);
 /** The best nodes for a new job, as ranked by `peermon best -n 3`. */
 export const best = signal<BestNode[]>([]);
+
+export const zones = signal<ZoneView[]>([]);
 
 /** Sorts `node9` before `node10`. It is shared because collators are expensive to create. */
 export const collator = new Intl.Collator("en", { numeric: true });

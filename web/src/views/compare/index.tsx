@@ -33,7 +33,7 @@ export const compareUrl = (params: Record<string, string>) =>
   `#/compare?${new URLSearchParams(params)}`;
 
 export function Compare() {
-  const get = (name: string) => route.value.query.get(name) || null;
+  const get = (name: string) => route.value.query.get(name)?.trim() || null;
   const params = Object.fromEntries([...Object.keys(FIELDS), "last"].map((n) => [n, get(n)]));
   // A comparison reads every node, so a large cluster repeats it only on request.
   const interval = table.nodes.size > LARGE_CLUSTER ? undefined : POLL_INTERVAL_MS;

@@ -1,6 +1,6 @@
 // The node view. Its first tab has the problems, the current values, a diagnosis and charts.
 
-import type { ComponentType } from "preact";
+import { type ComponentType, Fragment } from "preact";
 import { useEffect, useMemo } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import { isBest } from "../../cluster/problems";
@@ -102,6 +102,8 @@ function NodeDetails({ node }: { node: Node }) {
   const reports = useReports(view.id, node.up);
   const range = currentRange() ?? DEFAULT_RANGE;
   const tab = TABS.find(({ name }) => name === route.value.query.get("tab")) ?? TABS[0]!;
+  // What was loaded while the node was down, or before, is loaded again, even for a fixed range.
+  const run = node.up ? view.incarnation : view.state;
   useEffect(() => {
     document.title = `${view.name}, peermon`;
   }, [view.name]);
@@ -136,8 +138,10 @@ function NodeDetails({ node }: { node: Node }) {
         </nav>
         <RangePicker range={range} />
       </div>
-      <tab.content node={node} range={range} reports={reports} />
-      {tab.panels.length > 0 && <Charts key={tab.name} node={node} panels={tab.panels} />}
+      <Fragment key={`${tab.name} ${run}`}>
+        <tab.content node={node} range={range} reports={reports} />
+        {tab.panels.length > 0 && <Charts node={node} panels={tab.panels} />}
+      </Fragment>
       {tab.footer && <tab.footer node={node} range={range} reports={reports} />}
     </>
   );
@@ -167,12 +171,11 @@ function tabUrl(name: string): string {
 }
 
 function Summary({ node, range }: TabProps) {
-  const { name, state } = node.view;
   return (
     <>
       <NodeProblems node={node} />
       <CurrentValues node={node} />
-      <Why key={state} name={name} range={range} />
+      <Why name={node.view.name} range={range} />
     </>
   );
 }

@@ -2,13 +2,14 @@
 
 import { useQuery } from "../../api/endpoints";
 import type { HealthResponse } from "../../api/types";
-import { PROBE_TOPIC } from "../../cluster/problems";
 import type { Node } from "../../cluster/store";
 import { DataTable, secondary, wrapped } from "../../components/data-table";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
 
 const POLL_INTERVAL_MS = 2_000;
+/** Matches the notices of failing self-probes, which are among the problems of the node. */
+const PROBE_TOPIC = /^health(\.|$)/;
 
 export function ProbePanel({ node, report }: { node: Node; report: HealthResponse | undefined }) {
   const response = useQuery("health", {}, POLL_INTERVAL_MS).data;

@@ -1,13 +1,12 @@
 // What is wrong with a node, in one line for each problem. A line opens to show the details.
 
 import { useState } from "preact/hooks";
-import { daemonTime } from "../../api/client";
 import { control, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import type { Alert, Get } from "../../api/types";
 import { firing, runbookUrl } from "../../cluster/alerts";
-import { LEVELS, type Problem, problemsOf } from "../../cluster/problems";
-import { type Node, tick } from "../../cluster/store";
+import type { Problem } from "../../cluster/problems";
+import type { Node } from "../../cluster/store";
 import { Prose, Status } from "../../components";
 import { troubleClass } from "../../thresholds";
 import * as u from "../../units";
@@ -18,7 +17,6 @@ const POLL_INTERVAL_MS = 3_000;
 const LISTED_FIRST = 4;
 
 type Fault = Get["faults"]["faults"][number];
-type Line = Problem & { fault?: Fault };
 
 const EFFECTS: Record<Fault["effect"], string> = {
   record: "No effect on placement",
@@ -28,22 +26,21 @@ const EFFECTS: Record<Fault["effect"], string> = {
 };
 
 export function NodeProblems({ node }: { node: Node }) {
-  void tick.value;
-  const nodes = node.view.name;
-  const { data, reload } = useQuery(node.up ? "faults" : null, { nodes }, POLL_INTERVAL_MS);
+  const params = { node: node.view.id };
+  const { data, reload, ...status } = useQuery("problems", params, POLL_INTERVAL_MS);
   const [showsAll, setShowsAll] = useState(false);
-  const lines = withFaults(problemsOf(node), data?.faults ?? []);
-  const { error } = firing.value;
+  const lines = data?.problems ?? [];
   return (
     <section class="panel health" aria-label="Health">
-      {lines.length === 0 && (
+      <Status {...status} />
+      {data && lines.length === 0 && (
         <p class={node.up ? "ok" : "dim"}>
           {node.up ? "✓ No problems" : "The node is off, or its daemon was stopped."}
         </p>
       )}
       <ul>
         {lines.slice(0, showsAll ? undefined : LISTED_FIRST).map((line, index) => (
-          <li key={line.alert?.id ?? line.fault?.id ?? `${line.kind} ${index}`}>
+          <li key={line.fault?.id ?? line.alert?.id ?? `${line.kind} ${index}`}>
             <ProblemLine line={line} node={node} onChange={reload} />
           </li>
         ))}
@@ -53,41 +50,26 @@ export function NodeProblems({ node }: { node: Node }) {
           {showsAll ? "Show fewer" : `Show ${lines.length - LISTED_FIRST} more`}
         </button>
       )}
-      {error && <p class="warn">Cannot load alerts, so problems may be missing.</p>}
+      {data?.warnings.map((warning) => (
+        <p key={warning} class="dim">
+          Note: <Prose text={warning} />.
+        </p>
+      ))}
     </section>
   );
 }
 
-/** Replaces the problems that only repeat a hardware fault with that fault. */
-function withFaults(problems: Problem[], faults: Fault[]): Line[] {
-  const repeats = ({ message, kind }: Problem, fault: Fault) =>
-    message.includes(fault.reason) ||
-    kind === "hardware probe failing" ||
-    (kind === "GPU failed" && fault.component === "gpu");
-  const ofFaults = faults.map(
-    (fault): Line => ({
-      kind: fault.kind,
-      tag: fault.component,
-      message: fault.reason,
-      level: fault.acknowledged_by ? "info" : fault.effect === "record" ? "warning" : "critical",
-      seconds: daemonTime() - fault.since,
-      alert: problems.find((problem) => problem.alert && repeats(problem, fault))?.alert,
-      fault,
-    }),
-  );
-  const others = problems.filter((problem) => !faults.some((fault) => repeats(problem, fault)));
-  return [...ofFaults, ...others].sort((a, b) => LEVELS.indexOf(a.level) - LEVELS.indexOf(b.level));
-}
-
-function ProblemLine({ line, node, onChange }: { line: Line; node: Node; onChange: () => void }) {
-  const { alert, fault, level, message } = line;
-  const seconds = line.seconds ?? (alert && daemonTime() - alert.since);
+function ProblemLine(props: { line: Problem; node: Node; onChange: () => void }) {
+  const { line, node, onChange } = props;
+  const { fault, severity, message, seconds } = line;
+  const alert = firing.value.alerts?.find(({ id }) => id === line.alert?.id);
   const heading = (
     <>
-      <span class={`alert-tag ${level}`}>{level}</span>
-      <span class={`problem-text ${troubleClass(level)}`}>
+      <span class={`alert-tag ${severity}`}>{severity}</span>
+      <span class={`problem-text ${troubleClass(severity)}`}>
         <Prose text={message} />
         {!!seconds && <span class="dim"> for {u.seconds(Math.max(1, seconds))}</span>}
+        {line.alert?.suppressed && <span class="dim"> ({line.alert.suppressed})</span>}
       </span>
     </>
   );

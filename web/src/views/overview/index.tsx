@@ -3,11 +3,12 @@
 import { signal } from "@preact/signals";
 import { column as findColumn, MAP_COLUMNS } from "../../cluster/columns";
 import { pressure } from "../../cluster/levels";
-import { partial } from "../../cluster/live";
 import { problemsOf } from "../../cluster/problems";
-import { add, best, byName, collator, type Node, table, tick } from "../../cluster/store";
+import { add, best, byName, collator, type Node, table, tick, zones } from "../../cluster/store";
+import { type Totals, totalsOf } from "../../cluster/totals";
 import { Spark } from "../../components";
 import { Card, RatioCard } from "../../components/card";
+import { matchesFilter } from "../../components/filter";
 import { NoNodes } from "../../components/no-nodes";
 import { Rows, sortNodes } from "../../components/node-table";
 import { nodeUrl, persisted } from "../../dom";
@@ -34,7 +35,7 @@ export function Overview() {
   return (
     <>
       <h1 class="hidden">Overview</h1>
-      <Problems nodes={nodes} onShow={show} />
+      <Problems onShow={show} />
       <Cards />
       <div class="overview">
         <Nodes all={nodes} />
@@ -47,20 +48,19 @@ export function Overview() {
 }
 
 /** Returns whether a node has each word in its name, zone, labels, drain or problems. */
-function matches(node: Node, words: string[]): boolean {
+function matches(node: Node, filter: string): boolean {
   const { name, zone, facts, drained } = node.view;
   const drain = drained ? ["drained", drained] : [];
   const labels = Object.keys(facts).filter((fact) => LABEL.test(fact));
   const problems = problemsOf(node).flatMap(({ kind, message }) => [kind, message]);
-  const parts = [name, zone, ...labels.map((label) => facts[label]), ...drain, ...problems];
-  const text = parts.join(" ").toLowerCase();
-  return words.every((word) => text.includes(word));
+  const parts = [name, zone, ...labels.map((label) => node.textFact(label)), ...drain, ...problems];
+  return matchesFilter(filter, parts);
 }
 
 /** The map and the table. Typing in the filter renders only these. */
 function Nodes({ all }: { all: Node[] }) {
-  const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
-  const nodes = words.length ? all.filter((node) => matches(node, words)) : all;
+  const words = filter.value.trim();
+  const nodes = words ? all.filter((node) => matches(node, words)) : all;
   const colourColumn = findColumn(colouredBy.value) ?? MAP_COLUMNS[0]!;
   const available = MAP_COLUMNS.filter(
     (c) => c === colourColumn || all.some((n) => c.level!(n) !== null),
@@ -73,7 +73,7 @@ function Nodes({ all }: { all: Node[] }) {
     <>
       <section class="panel map-panel" aria-label="Map">
         <div class="panel-head">
-          <h2>Nodes{words.length > 0 && ` (${nodes.length} of ${all.length})`}</h2>
+          <h2>Nodes{words && ` (${nodes.length} of ${all.length})`}</h2>
           <input
             id="map-filter"
             type="search"
@@ -158,8 +158,8 @@ function groupNodes(nodes: Node[], groupKey: string): [string, Node[]][] {
 
 function Cards() {
   void tick.value;
-  const t = table.totals();
-  const bound = partial.value ? "≥ " : "";
+  const t = totalsOf(table.list(), zones.value);
+  const { bound, listedBound } = t;
   const threads = (n: Node) => n.fact("cpu.threads") ?? 0;
   const memory = (n: Node) => n.fact("mem.total") ?? 0;
   const cpu = table.meanHistory("cpu", threads);
@@ -168,87 +168,98 @@ function Cards() {
   const press = table.meanHistory("press", () => 1);
   const busy = t.measuredThreads > 0 ? t.busy / t.measuredThreads : null;
   const used = t.memTotal > 0 ? t.memUsed / t.memTotal : null;
-  const nodeCount = Object.values(t.states).reduce((a, b) => a + b, 0);
+  const nodeCount = Object.values(t.states).reduce((a, b) => a + b, t.unlistedDown);
+  const others = (["suspect", "stale", "down", "stopped", "off"] as const)
+    .filter((state) => t.states[state] > 0)
+    .map((state) => `${t.states[state]} ${state}`);
+  if (t.unlistedDown > 0) others.push(`${t.unlistedDown} unlisted down or stopped`);
   const up = table.list().filter((node) => node.up);
   const pressures = up.flatMap((node) => pressure(node) ?? []);
   const stalled = pressures.reduce((a, b) => a + b, 0) / pressures.length;
   const traffic = add(t.rx, t.tx);
 
   return (
-    <div class="cards" role="group" aria-label="Cluster totals">
-      <Card
-        title="Nodes up"
-        trouble={t.states.down > 0 ? "critical" : t.states.stopped > 0 ? "warning" : null}
-        value={
-          <>
-            {bound}
-            {u.integer(t.states.alive + t.states.suspect)}
-            <small> of {u.integer(nodeCount)}</small>
-          </>
-        }
-      >
-        <p class="dim">
-          {(["suspect", "stale", "down", "stopped", "off"] as const)
-            .filter((s) => t.states[s] > 0)
-            .map((s) => `${t.states[s]} ${s}`)
-            .join(", ") || "all up"}
-        </p>
-      </Card>
-      <RatioCard title="CPU" href="#/dashboards" ratio={busy} state="busy">
-        <p class="dim">
-          of {bound}
-          {u.integer(t.threads)} CPUs, load {bound}
-          {u.optional(t.load, u.number)}
-        </p>
-        <Spark levelAt={(i) => cpu[i] ?? null} />
-      </RatioCard>
-      <RatioCard
-        title="Memory"
-        href="#/dashboards"
-        ratio={used}
-        state="in use"
-        thresholds={THRESHOLDS.capacity}
-      >
-        {used !== null && (
+    <>
+      <div class="cards" role="group" aria-label="Cluster totals">
+        <Card
+          title="Nodes up"
+          trouble={
+            t.states.down + t.states.stale > 0
+              ? "critical"
+              : t.states.stopped + t.unlistedDown > 0
+                ? "warning"
+                : null
+          }
+          value={
+            <>
+              {t.upBound}
+              {u.integer(t.states.alive + t.states.suspect)}
+              <small> of {u.integer(nodeCount)}</small>
+            </>
+          }
+        >
+          <p class="dim">{others.join(", ") || "all up"}</p>
+        </Card>
+        <RatioCard title="CPU" href="#/dashboards" ratio={busy} state="busy">
           <p class="dim">
-            {bound}
-            {u.bytes(t.memUsed)} of {bound}
-            {u.bytes(t.memTotal)}
+            of {bound}
+            {u.integer(t.threads)} CPUs, load {listedBound}
+            {u.optional(t.load, u.number)}
           </p>
-        )}
-        <Spark levelAt={(i) => mem[i] ?? null} />
-      </RatioCard>
-      <Card
-        title="Network"
-        href="#/dashboards"
-        value={u.optional(traffic, (rate) => bound + u.vitalRate(rate))}
-      >
-        <p class="dim">
-          ↓ {u.optional(t.rx, u.vitalRate)} ↑ {u.optional(t.tx, u.vitalRate)}
-        </p>
-        <Spark levelAt={(i) => net[i] ?? null} />
-      </Card>
-      <Card title="Pressure" value={u.optional(stalled, u.percent)}>
-        <p class="dim">mean time stalled</p>
-        <Spark levelAt={(i) => press[i] ?? null} />
-      </Card>
-      <GpuCard nodes={up} />
-      <StorageCard nodes={up} />
-    </div>
+          <Spark levelAt={(i) => cpu[i] ?? null} />
+        </RatioCard>
+        <RatioCard
+          title="Memory"
+          href="#/dashboards"
+          ratio={used}
+          state="in use"
+          thresholds={THRESHOLDS.capacity}
+        >
+          {used !== null && (
+            <p class="dim">
+              {bound}
+              {u.bytes(t.memUsed)} of {bound}
+              {u.bytes(t.memTotal)}
+            </p>
+          )}
+          <Spark levelAt={(i) => mem[i] ?? null} />
+        </RatioCard>
+        <Card
+          title="Network"
+          href="#/dashboards"
+          value={u.optional(traffic, (rate) => listedBound + u.vitalRate(rate))}
+        >
+          <p class="dim">
+            ↓ {u.optional(t.rx, u.vitalRate)} ↑ {u.optional(t.tx, u.vitalRate)}
+          </p>
+          <Spark levelAt={(i) => net[i] ?? null} />
+        </Card>
+        <Card title="Pressure" value={u.optional(stalled, u.percent)}>
+          <p class="dim">mean time stalled</p>
+          <Spark levelAt={(i) => press[i] ?? null} />
+        </Card>
+        <GpuCard nodes={up} totals={t} />
+        <StorageCard nodes={up} />
+      </div>
+      {t.gaps.length > 0 && <p class="dim totals-gaps">{t.gaps.join(" ")}</p>}
+    </>
   );
 }
 
 /** Counts GPUs by state. The chart is the mean of the busiest GPU of each node. */
-function GpuCard({ nodes }: { nodes: Node[] }) {
+function GpuCard({ nodes, totals }: { nodes: Node[]; totals: Totals }) {
   const sum = (fact: string) => nodes.reduce((all, node) => all + (node.fact(fact) ?? 0), 0);
-  const total = sum("gpu.count");
+  const { gpus: total, bound } = totals;
+  // The GPUs of a lost node are not free, but those of an unlisted one may be.
+  const freeBound = total > sum("gpu.count") ? "≥ " : "";
   if (total === 0) return null;
   const [idle, failed] = [sum("gpu.held_idle"), sum("gpu.failed")];
   const history = table.meanHistory("gpu", () => 1);
   return (
-    <Card title="GPUs" href="#/gpus" value={`${u.integer(sum("gpu.free"))} free`}>
+    <Card title="GPUs" href="#/gpus" value={`${freeBound}${u.integer(sum("gpu.free"))} free`}>
       <p class="dim">
-        of {u.integer(total)}
+        of {bound}
+        {u.integer(total)}
         {idle > 0 && `, ${u.integer(idle)} held but idle`}
         {failed > 0 && <span class="severe">, {u.integer(failed)} failed</span>}
       </p>

@@ -150,7 +150,9 @@ function draw(
     // A large tile has room for a warning beside its value.
     const isFlagged = trouble === "warning" && w >= 28;
     const paint = trouble && !isFlagged ? TROUBLE[trouble] : usual;
-    ctx.globalAlpha = !down && (node.view.state === "stale" || node.staleness() === 2) ? 0.45 : 1;
+    // Old values fade, but a critical problem does not.
+    const isOld = node.view.state === "stale" || node.staleness() === 2;
+    ctx.globalAlpha = isOld && trouble !== "critical" ? 0.45 : 1;
     ctx.fillStyle = paint.fill;
     ctx.beginPath();
     ctx.roundRect(x, y, w - gap, h - gap, radius);
@@ -295,7 +297,7 @@ function drawTruncated(
 function describeNode(node: Node, column: Column): string {
   const age = node.age();
   const ageText = age === null ? "no data yet" : `${u.age(age)} old`;
-  const problems = problemsOf(node).map(({ level, message }) => `, ${level}: ${message}`);
+  const problems = problemsOf(node).map((one) => `, ${one.severity}: ${one.message}`);
   const star = isBest(node) ? ", one of the best nodes" : "";
   const drained = node.view.drained ? ", drained" : "";
   return `${node.view.name}, ${node.view.state}${drained}, ${column.title} ${column.text(node)}, ${ageText}${star}${problems.join("")}`;
@@ -444,8 +446,8 @@ function Tooltip({ cell, layout }: { cell: Cell; layout: Layout }) {
       {node.view.drained && <p>drained: {node.view.drained}</p>}
       {problemsOf(node)
         .slice(0, TOOLTIP_PROBLEMS_MAX)
-        .map(({ level, message }) => (
-          <p key={message} class={troubleClass(level)}>
+        .map(({ severity, message }) => (
+          <p key={message} class={troubleClass(severity)}>
             {message}
           </p>
         ))}

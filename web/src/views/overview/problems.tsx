@@ -1,11 +1,9 @@
 // The problems at the top of the overview. One that many nodes have is listed once.
 
 import { useState } from "preact/hooks";
-import { alertsByNode, firing } from "../../cluster/alerts";
 import { connection } from "../../cluster/live";
-import { alertProblem, LEVELS, type Problem, problemsOf } from "../../cluster/problems";
-import type { Node } from "../../cluster/store";
-import { Prose } from "../../components";
+import { LEVELS, type Problem, problems, unsuppressed } from "../../cluster/problems";
+import { Prose, Status } from "../../components";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
 import { matcher } from "../alerts/filter";
@@ -18,17 +16,12 @@ const GROUP_MIN = 4;
 /** The places that such an entry names. */
 const PLACES_MAX = 4;
 
-/** A problem of a node, a target or the whole cluster. */
-interface Located extends Problem {
-  place: string;
-  url: string;
-}
-
-export function Problems(props: { nodes: Node[]; onShow: (kind: string) => void }) {
+export function Problems(props: { onShow: (kind: string) => void }) {
   const [limit, setLimit] = useState(LISTED_FIRST);
-  const { alerts, error } = firing.value;
+  const { list, time, error } = problems.value;
   const live = connection.value.state === "live";
-  const all = locate(props.nodes);
+  const all = unsuppressed.value;
+  const muted = (list?.problems.length ?? 0) - all.length;
   const entries = group(all);
   return (
     <section class="panel problems-panel" aria-label="Problems">
@@ -43,43 +36,49 @@ export function Problems(props: { nodes: Node[]; onShow: (kind: string) => void 
           </button>
         )}
       </div>
+      <Status loading={live && !list} error={live ? error : undefined} outdatedSince={time} />
       <ul class="problems">
-        {entries.slice(0, limit).map((problems, index) => (
-          <li key={index} class={problems[0]!.level === "critical" ? "severe" : problems[0]!.level}>
-            <Entry problems={problems} onShow={props.onShow} />
+        {entries.slice(0, limit).map((entry, index) => (
+          <li key={index} class={entry[0]!.severity === "critical" ? "severe" : entry[0]!.severity}>
+            <Entry problems={entry} onShow={props.onShow} />
           </li>
         ))}
       </ul>
-      {live && error && (
-        <p class="warn">
-          Cannot load alerts: <Prose text={error} />
+      {all.length === 0 && !live && <p class="dim">Unknown until the daemon responds.</p>}
+      {all.length === 0 && live && list && !error && (
+        <p class="ok">
+          ✓ All nodes are healthy{!list.warnings.length && ", and no alert needs attention"}.
         </p>
       )}
-      {all.length === 0 &&
-        (live ? (
-          <p class="ok">
-            ✓ All nodes are healthy{alerts && !error && ", and no alert needs attention"}.
-          </p>
-        ) : (
-          <p class="dim">Unknown until the daemon responds.</p>
-        ))}
+      {list?.warnings.map((warning) => (
+        <p key={warning} class="dim">
+          Note: <Prose text={warning} />.
+        </p>
+      ))}
+      {muted > 0 && (
+        <p class="dim">
+          Not listed: <a href="#/alerts">{u.count(muted, "muted alert")}</a>.
+        </p>
+      )}
     </section>
   );
 }
 
-function Entry({ problems, onShow }: { problems: Located[]; onShow: (kind: string) => void }) {
-  const { place, url, message, kind, alert } = problems[0]!;
+function Entry({ problems, onShow }: { problems: Problem[]; onShow: (kind: string) => void }) {
+  const { message, kind, alert, seconds } = problems[0]!;
+  const [place, url] = placeOf(problems[0]!);
   if (problems.length === 1)
     return (
       <>
         <a href={url}>{place}</a> <Prose text={message} />
+        {seconds != null && <span class="dim"> for {u.seconds(Math.max(1, seconds))}</span>}
       </>
     );
 
-  const places = [...new Map(problems.map((problem) => [problem.place, problem.url]))];
+  const places = [...new Map(problems.map(placeOf))];
   const omitted = places.length - PLACES_MAX;
   const isSame = problems.every((problem) => problem.message === message);
-  const alertsUrl = `#/alerts?${new URLSearchParams({ filter: matcher("alertname", kind) })}`;
+  const alertsUrl = `#/alerts?${new URLSearchParams({ filter: matcher("alertname", alert?.name ?? kind) })}`;
   return (
     <>
       <b>
@@ -104,27 +103,18 @@ function Entry({ problems, onShow }: { problems: Located[]; onShow: (kind: strin
   );
 }
 
-function locate(nodes: Node[]): Located[] {
-  const all = nodes.flatMap((node) =>
-    problemsOf(node).map((one) => ({ ...one, place: node.view.name, url: nodeUrl(node.view.id) })),
-  );
-  const names = new Set(nodes.map((node) => node.view.name));
-  for (const [name, alerts] of alertsByNode.value)
-    for (const alert of names.has(name) ? [] : alerts)
-      all.push({ ...alertProblem(alert), place: name || "Cluster", url: "#/alerts" });
-  return all;
+/** Returns the name and the page of what has a problem. */
+function placeOf({ node, node_id, zone }: Problem): [string, string] {
+  if (node_id) return [node, nodeUrl(node_id)];
+  return zone ? [`Zone ${zone}`, "#/zones"] : [node || "Cluster", "#/alerts"];
 }
 
 /** Returns the entries, the worst first, and among those the most widespread. */
-function group(all: Located[]): Located[][] {
-  const byKind = new Map<string, Located[]>();
-  for (const problem of all) {
-    const key = `${problem.level} ${problem.kind}`;
-    if (!byKind.get(key)?.push(problem)) byKind.set(key, [problem]);
-  }
+function group(all: Problem[]): Problem[][] {
+  const byKind = Map.groupBy(all, ({ severity, kind }) => `${severity} ${kind}`);
   const entries = [...byKind.values()].flatMap((problems) =>
     problems.length >= GROUP_MIN ? [problems] : problems.map((problem) => [problem]),
   );
-  const rank = ([first]: Located[]) => LEVELS.indexOf(first!.level);
+  const rank = ([first]: Problem[]) => LEVELS.indexOf(first!.severity);
   return entries.sort((a, b) => rank(a) - rank(b) || b.length - a.length);
 }

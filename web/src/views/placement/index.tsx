@@ -1,11 +1,9 @@
 // The "Which machine?" view: ranks nodes against a job's requirements and shows the equivalent
 // commands.
 
-import { useEffect, useState } from "preact/hooks";
-import { errorMessage } from "../../api/client";
-import { query } from "../../api/endpoints";
+import { useMemo } from "preact/hooks";
+import { useQuery } from "../../api/endpoints";
 import type { BestResponse } from "../../api/types";
-import { connection } from "../../cluster/live";
 import { table, tick } from "../../cluster/store";
 import { Command, Empty, Status, shellQuote } from "../../components";
 import { ExpressionError } from "../../components/expression-error";
@@ -13,6 +11,7 @@ import { nodeUrl, route, setQuery } from "../../dom";
 import * as u from "../../units";
 
 const DEBOUNCE_MS = 300;
+const POLL_INTERVAL_MS = 5_000;
 /** Maximum number of excluded nodes listed per reason. */
 const LISTED_MAX = 12;
 
@@ -65,6 +64,13 @@ interface ParsedForm {
   fieldErrors: Record<string, string>;
 }
 
+/** Spells a size as commands need it: `8 gb` becomes `8GB`. `8Gb` is in bits, and stays invalid. */
+function spellSize(text: string): string {
+  const [, amount, unit] = /^([\d.]+)\s*([a-z]+)$/i.exec(text) ?? [];
+  if (!unit) return text;
+  return amount + (unit === unit.toLowerCase() ? unit.toUpperCase().replace("I", "i") : unit);
+}
+
 /** Validates the form and converts it to API parameters and command-line flags. */
 function parseForm(form: URLSearchParams): ParsedForm {
   const params: Record<string, string> = { explain: "true" };
@@ -72,7 +78,8 @@ function parseForm(form: URLSearchParams): ParsedForm {
   const fieldErrors: Record<string, string> = {};
 
   for (const f of FIELDS) {
-    const text = form.get(f.name)?.trim() ?? "";
+    const typed = form.get(f.name)?.trim() ?? "";
+    const text = f.kind === "memory" ? spellSize(typed) : typed;
     if (!text) continue;
     if (f.kind === "count" && !/^\d{1,6}$/.test(text)) {
       fieldErrors[f.name] = "a whole number";
@@ -88,12 +95,7 @@ function parseForm(form: URLSearchParams): ParsedForm {
     } else {
       params[f.name] = text;
     }
-    flags.push(
-      f.flag,
-      shellQuote(
-        text.replaceAll(/^(\d+(?:\.\d+)?)\s+(\w+)$/g, f.kind === "memory" ? "$1$2" : "$&"),
-      ),
-    );
+    flags.push(f.flag, shellQuote(text));
   }
 
   const by = form.get("by");
@@ -111,34 +113,19 @@ function parseForm(form: URLSearchParams): ParsedForm {
 
 export function Placement() {
   const form = route.value.query;
-  const text = form.toString();
   void tick.value;
-  const [response, setResponse] = useState<(BestResponse & { receivedAt: number }) | null>(null);
-  const [error, setError] = useState("");
-  const [refreshCount, setRefreshCount] = useState(0);
   const { params, flags, fieldErrors } = parseForm(form);
-  const errorCount = Object.keys(fieldErrors).length;
-  const live = connection.value.state === "live";
-
-  useEffect(() => {
-    if (errorCount > 0) return;
-    const controller = new AbortController();
-    const timer = setTimeout(() => {
-      query("best", params, controller.signal).then(
-        (a) => {
-          setResponse({ ...a, receivedAt: performance.now() });
-          setError("");
-        },
-        (e: unknown) => {
-          if (!controller.signal.aborted) setError(errorMessage(e));
-        },
-      );
-    }, DEBOUNCE_MS);
-    return () => {
-      clearTimeout(timer);
-      controller.abort();
-    };
-  }, [text, refreshCount, live]);
+  const isValid = Object.keys(fieldErrors).length === 0;
+  const { data: response, ...status } = useQuery(
+    isValid ? "best" : null,
+    params,
+    POLL_INTERVAL_MS,
+    {
+      delayMs: DEBOUNCE_MS,
+    },
+  );
+  const error = status.error ?? "";
+  const receivedAt = useMemo(() => performance.now(), [response]);
 
   const set = (name: string, value: string) => {
     const next = new URLSearchParams(form);
@@ -225,17 +212,18 @@ export function Placement() {
           </div>
         </div>
         <div class="form-foot">
-          <button type="button" onClick={() => setRefreshCount(refreshCount + 1)}>
-            Refresh
-          </button>
           <button type="button" class="quiet" onClick={() => setQuery(new URLSearchParams())}>
             Clear
           </button>
         </div>
       </form>
-      <section class="panel results" aria-label="Results" aria-live="polite">
+      <section class="panel results" aria-label="Results" aria-busy={status.loading}>
         <h2>Best nodes</h2>
-        <Status loading={!response && !error && errorCount === 0} error={errorField ? "" : error} />
+        {!isValid || errorField ? (
+          <p class="dim">Correct the requirements to see a ranking.</p>
+        ) : (
+          <Status {...status} />
+        )}
         {response && (
           <>
             {response.best.length > 0 && response.best.every((b) => b.busy) && (
@@ -249,10 +237,9 @@ export function Placement() {
                   <li key={b.id}>
                     <div>
                       <a href={nodeUrl(b.id)}>{b.name}</a>{" "}
-                      <span class="dim" aria-live="off">
+                      <span class="dim">
                         {b.address}, updated{" "}
-                        {u.age(b.age_seconds + (performance.now() - response.receivedAt) / 1000)}{" "}
-                        ago
+                        {u.age(b.age_seconds + (performance.now() - receivedAt) / 1000)} ago
                       </span>
                     </div>
                     <details class="reasons">

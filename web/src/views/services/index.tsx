@@ -5,6 +5,7 @@ import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
 import { Command, Empty, Prose, Status } from "../../components";
 import { DataTable, wrapped } from "../../components/data-table";
+import { matchesFilter } from "../../components/filter";
 import { nodeUrl } from "../../dom";
 import { DASH } from "../../units";
 import "./services.css";
@@ -25,15 +26,16 @@ const POLL_INTERVAL_MS = 2_000;
 /** More services or rows would make the page slow, and one large service would hide the others. */
 const SERVICES_MAX = 50;
 const INITIAL_ROWS = 10;
+const WARNINGS_MAX = 5;
 
 export function Services() {
   const [filter, setFilter] = useState("");
   const { data, ...status } = useQuery("services", {}, POLL_INTERVAL_MS);
 
-  const matching = (data?.instances ?? []).filter((instance) =>
-    [instance.name, instance.node, instance.health, labels(instance)].some((text) =>
-      text.includes(filter.trim()),
-    ),
+  const warnings = data?.warnings ?? [];
+  const all = Map.groupBy(data?.instances ?? [], ({ name }) => name);
+  const matching = (data?.instances ?? []).filter((one) =>
+    matchesFilter(filter, [one.name, one.node, one.health, labels(one)]),
   );
   matching.sort((a, b) => Number(b.health === "failing") - Number(a.health === "failing"));
   const names = [...new Set(matching.map(({ name }) => name))];
@@ -42,13 +44,16 @@ export function Services() {
     <div class="services">
       <h1>Services</h1>
       <Status {...status} />
-      {data?.warnings.slice(0, 5).map((warning) => (
+      {warnings.slice(0, WARNINGS_MAX).map((warning) => (
         <p class="warn">
           <Prose text={warning} />
         </p>
       ))}
+      {warnings.length > WARNINGS_MAX && (
+        <p class="warn">And {warnings.length - WARNINGS_MAX} more like these.</p>
+      )}
       {data?.instances.length === 0 ? (
-        <Empty title="No services are registered">
+        <Empty title={warnings.length ? "No services were found" : "No services are registered"}>
           <Command
             text="peermon service run web --port 8000 -- python3 -m http.server 8000"
             description="that runs and registers a program"
@@ -64,7 +69,13 @@ export function Services() {
         />
       )}
       {names.slice(0, SERVICES_MAX).map((name) => (
-        <Service key={name} name={name} instances={matching.filter((one) => one.name === name)} />
+        <Service
+          key={name}
+          name={name}
+          instances={all.get(name)!}
+          shown={matching.filter((one) => one.name === name)}
+          isPartial={warnings.length > 0}
+        />
       ))}
       {!!data?.instances.length && !matching.length && <p class="dim">No instance matches.</p>}
       {names.length > SERVICES_MAX && (
@@ -76,17 +87,24 @@ export function Services() {
   );
 }
 
-function Service(props: { name: string; instances: Instance[] }) {
+/** The heading counts all `instances`, whatever the filter. With `isPartial`, there may be more. */
+function Service(props: {
+  name: string;
+  instances: Instance[];
+  shown: Instance[];
+  isPartial: boolean;
+}) {
   const healthy = props.instances.filter(({ health }) => health === "healthy").length;
   return (
     <section class="panel" aria-label={props.name}>
       <h2>
         {props.name}{" "}
         <span class={healthy ? "dim" : "state-down"}>
-          {healthy} of {props.instances.length} healthy
+          {healthy} of {props.isPartial && "≥ "}
+          {props.instances.length} healthy
         </span>
       </h2>
-      <DataTable columns={COLUMNS} rows={props.instances.map(cells)} initialRows={INITIAL_ROWS} />
+      <DataTable columns={COLUMNS} rows={props.shown.map(cells)} initialRows={INITIAL_ROWS} />
     </section>
   );
 }

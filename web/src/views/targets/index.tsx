@@ -1,11 +1,13 @@
 // The Targets view: polled devices and hosts, and the sources that report them.
 
+import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
 import { isOnOffNode } from "../../cluster/off";
 import { Command, Empty, Status, Unanswered } from "../../components";
 import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
-import { route } from "../../dom";
+import { matchesFilter } from "../../components/filter";
+import { narrow, route } from "../../dom";
 import * as u from "../../units";
 import { POLL_INTERVAL_MS, type Target, targetUrl } from "./api";
 import { TargetPage } from "./page";
@@ -34,8 +36,17 @@ export function Targets() {
   );
 }
 
-const matches = (filter: string, texts: (string | null | undefined)[]) =>
-  texts.some((text) => text?.includes(filter.trim()));
+/** A phone has no room for a column of errors, so they go below the name. */
+function withError(name: ComponentChildren, error: string | null | undefined) {
+  return (
+    <>
+      {name}
+      {narrow.value && error && <div class="dim">{error}</div>}
+    </>
+  );
+}
+
+const wideText = (title: string) => ({ title, class: "wrap wide-only" });
 
 function TargetTable({ filter, onFilter }: { filter: string; onFilter(text: string): void }) {
   const { data, ...status } = useQuery("targets", {}, POLL_INTERVAL_MS);
@@ -75,17 +86,17 @@ function TargetTable({ filter, onFilter }: { filter: string; onFilter(text: stri
         )}
         <DataTable
           columns={[
-            "Target",
+            wrapped("Target"),
             "State",
             wideOnly("Source"),
             wideOnly("Polled by"),
             ...(hasPorts ? [numeric("Ports up")] : []),
             secondary("Series"),
-            wrapped("Labels"),
-            wrapped("Detail"),
+            wideText("Labels"),
+            wideText("Detail"),
           ]}
           rows={(showsAll ? targets : targets.slice(0, ROWS_MAX)).map((target) => [
-            <a href={targetUrl(target.name)}>{target.name}</a>,
+            withError(<a href={targetUrl(target.name)}>{target.name}</a>, target.error),
             target.node ? (
               <UpMark up={target.up} expected={isOnOffNode(target.name)} />
             ) : (
@@ -122,7 +133,7 @@ function otherLabels({ labels = {}, source }: Target) {
 
 function matchesTarget(filter: string, { name, kind, node, source, labels = {} }: Target) {
   const pairs = Object.entries(labels).map(([label, value]) => `${label}=${value}`);
-  return matches(filter, [name, kind, node, source, ...pairs]);
+  return matchesFilter(filter, [name, kind, node, source, ...pairs]);
 }
 
 function DroppedTable({ filter, count }: { filter: string; count: number }) {
@@ -135,7 +146,7 @@ function DroppedTable({ filter, count }: { filter: string; count: number }) {
       </h2>
       <Status {...status} />
       <DataTable
-        columns={["Address", "Source", wrapped("Reason")]}
+        columns={[wrapped("Address"), wideOnly("Source"), wrapped("Reason")]}
         rows={dropped
           ?.slice(0, ROWS_MAX)
           .map(({ name, source, error }) => [<a href={targetUrl(name)}>{name}</a>, source, error])}
@@ -150,7 +161,7 @@ function DroppedTable({ filter, count }: { filter: string; count: number }) {
 function SourceTable({ filter }: { filter: string }) {
   const { data, ...status } = useQuery("sources", {}, POLL_INTERVAL_MS);
   const sources = data?.sources
-    .filter(({ name, kind, node, target }) => matches(filter, [name, kind, node, target]))
+    .filter(({ name, kind, node, target }) => matchesFilter(filter, [name, kind, node, target]))
     .sort((a, b) => Number(!a.error) - Number(!b.error));
   if (!status.error && !sources?.length) return null;
   return (
@@ -160,18 +171,18 @@ function SourceTable({ filter }: { filter: string }) {
       <Unanswered nodes={data?.unanswered} />
       <DataTable
         columns={[
-          "Source",
+          wrapped("Source"),
           "State",
           wideOnly("Kind"),
-          wrapped("Reads"),
+          wideText("Reads"),
           wideOnly("Node"),
           secondary("Interval"),
           secondary("Targets"),
           secondary("Series"),
-          wrapped("Error"),
+          wideText("Error"),
         ]}
         rows={sources?.map((source) => [
-          source.name,
+          withError(source.name, source.error),
           <span class={`source-${source.state}`}>{source.state}</span>,
           source.kind,
           <code>{source.target}</code>,

@@ -18,10 +18,19 @@ export function toArguments(definition: Definition): string {
     .map(([name, value]) => {
       if (name === "selector") return quote(value);
       if (name === "allow_unknown") return "--allow-unknown";
-      const unit = name === "interval" ? "s" : "";
+      const unit = name === "interval" && /\d$/.test(value) ? "s" : "";
       return `--${quote(name)} ${quote(value + unit)}`;
     })
     .join(" ");
+}
+
+const SECONDS: Record<string, number> = { ms: 0.001, s: 1, m: 60, min: 60, h: 3600 };
+
+/** Converts an interval such as `200ms` to seconds. Leaves other text for the daemon to refuse. */
+export function toSeconds(text: string): string {
+  const [, amount, unit = ""] = /^([\d.]+)\s*(ms|s|m|min|h)$/.exec(text.trim()) ?? [];
+  const seconds = Number(amount) * (SECONDS[unit] ?? Number.NaN);
+  return Number.isNaN(seconds) ? text.trim() : String(Number(seconds.toPrecision(12)));
 }
 
 export const watchUrl = (definition: Definition) =>

@@ -4,7 +4,7 @@ import { useQuery } from "../../api/endpoints";
 import { Command, Empty } from "../../components";
 import { navigate, route } from "../../dom";
 import { selectorsOf } from "../../series";
-import { type Definition, toArguments, watchUrl } from "./definition";
+import { type Definition, toArguments, toSeconds, watchUrl } from "./definition";
 import { ChannelList } from "./list";
 import { Samples } from "./samples";
 import "./style.css";
@@ -75,7 +75,8 @@ function Form({ query }: { query: URLSearchParams }) {
     <form
       onSubmit={(event) => {
         event.preventDefault();
-        navigate(watchUrl(Object.fromEntries(new FormData(event.currentTarget)) as Definition));
+        const form = Object.fromEntries(new FormData(event.currentTarget)) as Definition;
+        navigate(watchUrl({ ...form, interval: toSeconds(String(form.interval)) }));
       }}
     >
       {field(

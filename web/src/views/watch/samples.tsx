@@ -2,64 +2,25 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { useSubscription } from "../../api/endpoints";
-import type { Stream } from "../../api/types";
 import { Prose, Spark } from "../../components";
 import { DataTable, numeric, secondary, wrapped } from "../../components/data-table";
 import { labelText, shortName } from "../../series";
 import * as u from "../../units";
 import type { Definition } from "./definition";
+import { Received, ROWS_MAX, type Row, VALUES_MAX } from "./received";
 
-type Sample = Update["samples"][number];
-type Update = Stream["watch"];
-
-interface Row {
-  latest: Sample;
-  receivedAt: number;
-  /** Null marks a gap or a value that is not finite. */
-  values: (number | null)[];
-}
-
-const ROWS_MAX = 200;
-const VALUES_MAX = 60;
 const NOTICES_SHOWN = 5;
 /** Samples can arrive far more often than the table is worth drawing. */
 const REDRAW_INTERVAL_MS = 200;
 
-class Received {
-  rows = new Map<string, Row>();
-  /** The latest notice of each node. */
-  notices = new Map<string, string>();
-  waiting = "Waiting for samples…";
-  truncated = false;
-
-  add({ notices, samples }: Update) {
-    for (const { event, node, message } of notices) {
-      if (event === "changed") this.rows.clear();
-      else if (event === "no_match") this.waiting = message;
-      else this.notices.set(node, message);
-
-      for (const row of this.rows.values())
-        if (event === "gap" && row.latest.node === node) row.values.push(null);
-    }
-
-    for (const latest of samples) {
-      const key = JSON.stringify([latest.metric, latest.node, latest.labels]);
-      const previous = this.rows.get(key)?.values;
-      if (!previous && this.rows.size >= ROWS_MAX) {
-        this.truncated = true;
-      } else {
-        const value = typeof latest.value === "number" ? latest.value : null;
-        const values = [...(previous ?? []), value].slice(-VALUES_MAX);
-        this.rows.set(key, { latest, values, receivedAt: Date.now() });
-      }
-    }
-  }
-}
-
 export function Samples({ definition }: { definition: Definition }) {
-  const [received] = useState(() => new Received());
+  const [received, setReceived] = useState(() => new Received());
   const [, redraw] = useState(0);
   const { error } = useSubscription("watch", definition, (update) => received.add(update));
+  // Series that end during an outage are never reported.
+  useEffect(() => {
+    if (error) setReceived(new Received());
+  }, [error]);
   useEffect(() => {
     const timer = setInterval(() => document.hidden || redraw(Date.now()), REDRAW_INTERVAL_MS);
     return () => clearInterval(timer);
@@ -76,11 +37,15 @@ export function Samples({ definition }: { definition: Definition }) {
     <>
       {[...received.notices].slice(-NOTICES_SHOWN).map(([node, message]) => (
         <p key={node} class="warn">
-          {message}
+          <Prose text={message} />
         </p>
       ))}
       {received.truncated && <p class="warn">Only the first {ROWS_MAX} series are shown.</p>}
-      {rows.length === 0 && <p class="dim">{received.waiting}</p>}
+      {rows.length === 0 && (
+        <p class="dim">
+          <Prose text={received.whyEmpty} />
+        </p>
+      )}
       <DataTable
         columns={[
           "Node",

@@ -15,12 +15,12 @@ const DOTS_MAX = 60;
 
 export function Zones() {
   void tick.value;
-  const { data: response, error } = useQuery("zones", {}, POLL_INTERVAL_MS);
-  if (!response) return <Status loading error={error} />;
+  const { data: response, ...status } = useQuery("zones", {}, POLL_INTERVAL_MS);
+  if (!response) return <Status {...status} />;
   if (response.length === 0)
     return <Empty title="No zones">This daemon does not belong to a zone.</Empty>;
   // Every zone elects relays, but they have nothing to forward until there is another zone.
-  const hasOffNodes = table.list().some(({ view }) => view.state === "off");
+  const hasOffNodes = table.list().some(isSwitchedOff);
   const hasRelays = response.length > 1;
   const zones = response
     .map(withoutExpectedSilence)
@@ -28,6 +28,7 @@ export function Zones() {
   return (
     <>
       <h1 class="hidden">Zones</h1>
+      <Status {...status} />
       <World zones={zones} />
       <section class="panel wide-only" aria-label="Topology">
         <div class="panel-head">
@@ -39,10 +40,10 @@ export function Zones() {
                 <i class="dot relay" /> relay (forwards updates between zones){" "}
               </>
             )}
-            <i class="dot down" /> not up{" "}
+            <i class="dot down" /> down or unreachable{" "}
             {hasOffNodes && (
               <>
-                <i class="dot off" /> off
+                <i class="dot off" /> stopped or off
               </>
             )}
           </span>
@@ -217,13 +218,26 @@ function ZoneCircle({ layout: { zone, x, y, r, nodes, showNames } }: { layout: Z
   );
 }
 
+const isSwitchedOff = ({ view }: Node) => view.state === "off" || view.state === "stopped";
+
 function dotClass(node: Node, isRelay: boolean): string {
   if (node.up) return isRelay ? "relay" : "up";
-  return node.view.state === "off" ? "off" : "down";
+  return isSwitchedOff(node) ? "off" : "down";
+}
+
+/** Counts the nodes that are not up. A zone's summary does not tell down from stopped. */
+function countOthers({ name, partial, totals }: ZoneView): string[] {
+  if (partial) return totals?.down ? [`${u.integer(totals.down)} down or stopped`] : [];
+  const nodes = table.list().filter(({ view }) => view.zone === name);
+  return (["down", "stopped", "off"] as const).flatMap((state) => {
+    const count = nodes.filter(({ view }) => view.state === state).length;
+    return count > 0 ? `${u.integer(count)} ${state}` : [];
+  });
 }
 
 function Zone({ zone }: { zone: ZoneView }) {
   const t = zone.totals;
+  const others = countOthers(zone);
   return (
     <section
       class={`panel zone-card ${zone.stale ? "stale" : ""}`}
@@ -237,8 +251,8 @@ function Zone({ zone }: { zone: ZoneView }) {
         </span>
       </div>
       <p>
-        <b>{u.integer(t?.up ?? zone.nodes)}</b> up
-        {t && t.down > 0 ? `, ${u.integer(t.down)} down` : ""},{" "}
+        <b>{u.integer(t?.up ?? zone.nodes)}</b> {zone.stale ? "last seen up" : "up"}
+        {others.map((text) => `, ${text}`)},{" "}
         {zone.age_seconds == null ? "no data yet" : `updated ${u.age(zone.age_seconds)} ago`},
         period {u.seconds(zone.period_seconds)}
       </p>
