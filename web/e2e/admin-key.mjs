@@ -1,4 +1,4 @@
-// Silences and drains through a member. Usage: `node e2e/admin-key.mjs URL KEY PEER [DIRECTORY]`.
+// Changes settings through a member. Usage: `node e2e/admin-key.mjs URL KEY PEER [DIRECTORY]`.
 
 import assert from "node:assert/strict";
 import { launch, open } from "./browser.mjs";
@@ -29,6 +29,17 @@ try {
   await page.getByLabel("Comment").fill("power supply");
   await click(page, "Create silence");
   await page.getByText("admin:ada · power supply").waitFor();
+
+  await page.getByRole("link", { name: "Receivers" }).click();
+  await click(page, "New receiver");
+  await page.getByLabel("Name").fill("hook");
+  await page.getByLabel("URL").fill("http://127.0.0.1:9/hook");
+  await page.getByLabel("Only record messages").check();
+  await click(page, "Save receiver");
+  await click(page, "Edit");
+  await page.getByLabel("Lowest severity").selectOption("critical");
+  await click(page, "Save receiver");
+  await page.getByText("critical or worse").waitFor();
 
   await page.getByRole("link", { name: "Admin" }).first().click();
   await page.getByLabel("Nodes to drain").fill(peer);

@@ -148,8 +148,8 @@ async function ruleKeepsAnotherPersonsChange() {
 
   await page.getByText("for 60m").waitFor();
   await edit("rules", "oom-kill");
-  await head.run("alert", "rule", "add", "oom-kill", "--advice", "Ask Ann");
   await page.getByLabel("Must hold for").fill("2m");
+  await head.run("alert", "rule", "add", "oom-kill", "--advice", "Ask Ann");
   await click("Save rule");
   await shows("someone else has changed");
   await click("Save rule");
@@ -196,8 +196,8 @@ async function receiverKeepsAnotherPersonsChange() {
   await shows("The trial message was accepted.");
 
   await click("Edit", row("team="));
-  await head.run(...add, "--match", "team=other", "--replace");
   await page.getByLabel("URL").fill(`${pagerUrl}/new`);
+  await head.run(...add, "--match", "team=other", "--replace");
   await click("Save receiver");
   await shows("someone else has changed");
   await click("Save receiver");
@@ -284,6 +284,13 @@ async function forgottenNodeLosesItsDrainAndHistory() {
   await shows("Deleted what worker recorded");
   assert.match(questions.at(-1), /monitoring-problem/);
   await checkLayouts("admin", page.getByRole("button", { name: "Delete history" }));
+
+  await head.run("alert", "rule", "add", "few", "--when", "sum(count_over_time(up[1h])) < 1e6");
+  await until("the rule has a note", async () => (await listed("rule", "few")).notes);
+  for (const tab of ["rules", "why?name=few"]) {
+    await go(`alerts/${tab}`);
+    await shows("starts no alert that missing samples could explain");
+  }
 }
 
 function go(path) {

@@ -109,7 +109,9 @@ test("the request for every kind of receiver has only the edited fields", () => 
 
 const anyPanel = (pick) => ({
   title: pick(...TEXTS),
-  type: pick(undefined, "timeseries", "stat", "gauge", "bars", "table", "heatmap", "text"),
+  type: pick(undefined, "timeseries", "stat", "gauge", "bars", "table", "heatmap"),
+  text: pick(undefined, undefined, ...TEXTS),
+  grafana: pick(undefined, { type: "piechart", transformations: [{ id: "merge" }] }),
   queries: pick(
     [],
     [
@@ -129,12 +131,13 @@ test("every kind of panel is applied as it was opened, but for the edited field"
   forAll(anyPanel, (panel) => {
     for (const edit of [{}, { unit: "ratio" }, { title: "New" }, { nodes: "" }])
       assert.deepEqual(editedPanel(panel, edit), { ...panel, ...edit });
-    assert.equal(lacksQuery(panel, panel), false);
   });
 });
 
 test("a new panel needs a query, and is named after it", () => {
-  assert.ok(lacksQuery(NEW_PANEL, NEW_PANEL));
+  assert.ok(lacksQuery(NEW_PANEL));
+  for (const fields of [{ text: "" }, { unsupported: ["logs"] }])
+    assert.ok(!lacksQuery({ queries: [], ...fields }));
   const panel = editedPanel(NEW_PANEL, { queries: [{ expr: " " }, { expr: "up" }] });
   assert.deepEqual(panel, { title: "up", queries: [{ expr: "up" }] });
 });

@@ -23,7 +23,9 @@ export function useForm<T, F extends object>(options: {
   fetch: () => Promise<T | undefined>;
   save: (item: T | undefined, edits: Partial<F>) => Promise<void>;
 }) {
-  const [stored, setStored] = useState(options.stored);
+  // The form follows the item until the first edit, since a list can be some seconds old.
+  const [edited, setEdited] = useState<T>();
+  const stored = edited ?? options.stored;
   const [edits, setEdits] = useState<Partial<F>>({});
   const { run, busy, error } = useAction();
 
@@ -38,7 +40,7 @@ export function useForm<T, F extends object>(options: {
       const before = options.fieldsOf(stored);
       const ours = changedFields(before, edits);
       const theirs = Object.keys(changedFields(before, options.fieldsOf(latest)));
-      setStored(latest);
+      setEdited(latest);
       setEdits(ours);
       throw new Error(describeConflict(theirs, Object.keys(ours)));
     }
@@ -47,7 +49,10 @@ export function useForm<T, F extends object>(options: {
   return {
     stored,
     fields: { ...options.fieldsOf(stored), ...edits },
-    edit: (fields: Partial<F>) => setEdits((old) => ({ ...old, ...fields })),
+    edit: (fields: Partial<F>) => {
+      setEdited(stored);
+      setEdits((old) => ({ ...old, ...fields }));
+    },
     submit: (event: Event) => {
       event.preventDefault();
       void run(save);

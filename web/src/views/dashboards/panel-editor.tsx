@@ -67,22 +67,11 @@ export function PanelEditor(props: {
           {panel.text == null ? (
             <Queries panel={panel} update={update} />
           ) : (
-            <label>
-              Text, in Markdown
-              <textarea
-                rows={8}
-                value={panel.text}
-                onInput={(event) => update({ text: event.currentTarget.value })}
-              />
-            </label>
+            <Text panel={panel} update={update} />
           )}
-          {!!panel.unsupported?.length && panel.queries.length > 0 && (
-            <button type="button" onClick={() => update({ unsupported: [], grafana: null })}>
-              Show the queries without the imported options
-            </button>
-          )}
+          <ImportedOptions panel={panel} update={update} />
           <section class="panel-grid" aria-label="Preview">
-            {!lacksQuery(props.panel, preview) ? (
+            {!lacksQuery(preview) ? (
               <PanelGroup>
                 <LivePanel panel={preview} scope={props.scope} />
               </PanelGroup>
@@ -93,10 +82,10 @@ export function PanelEditor(props: {
         </div>
         <div>
           <Appearance panel={panel} update={update} />
-          <Thresholds panel={panel} update={update} />
+          {panel.text == null && <Thresholds panel={panel} update={update} />}
         </div>
         <div class="editor-row editor-buttons">
-          <button type="submit" class="primary" disabled={lacksQuery(props.panel, panel)}>
+          <button type="submit" class="primary" disabled={lacksQuery(panel)}>
             Apply
           </button>
           <button type="button" onClick={() => dialog.current!.close()}>
@@ -161,12 +150,38 @@ function Queries({ panel: { queries, nodes }, update }: Fields) {
   );
 }
 
+function Text({ panel, update }: Fields) {
+  return (
+    <label>
+      Text, in Markdown
+      <textarea
+        rows={6}
+        value={panel.text!}
+        onInput={(event) => update({ text: event.currentTarget.value })}
+      />
+    </label>
+  );
+}
+
+/** Says that the panel has options which this editor does not show, and offers to drop them. */
+function ImportedOptions({ panel, update }: Fields) {
+  if (panel.text != null || (!panel.grafana && !panel.unsupported?.length)) return null;
+  return (
+    <p class="dim imported-options">
+      This panel keeps its options from Grafana, which can override the fields here.{" "}
+      <button
+        type="button"
+        class="link"
+        onClick={() => update({ grafana: null, unsupported: [], notes: [] })}
+      >
+        Drop them
+      </button>{" "}
+      to show the plain results of its queries.
+    </p>
+  );
+}
+
 function Appearance({ panel, update }: Fields) {
-  const unit = panel.unit ?? "";
-  // An imported panel can have any unit.
-  const units = Object.hasOwn(UNITS, unit) ? UNITS : { ...UNITS, [unit]: unit };
-  const titleOf = (value: string, title: string) =>
-    !value && panel.grafana ? "As imported" : title;
   return (
     <fieldset>
       <legend>Panel</legend>
@@ -177,6 +192,35 @@ function Appearance({ panel, update }: Fields) {
           onInput={(event) => update({ title: event.currentTarget.value })}
         />
       </label>
+      {panel.text == null && <Values panel={panel} update={update} />}
+      <div class="editor-row">
+        <NumberField
+          label="Width, of 24"
+          max={24}
+          value={panel.width}
+          placeholder={DEFAULT_WIDTH}
+          onChange={(width) => update({ width })}
+        />
+        <NumberField
+          label="Height"
+          max={40}
+          value={panel.height}
+          placeholder={DEFAULT_HEIGHT}
+          onChange={(height) => update({ height })}
+        />
+      </div>
+    </fieldset>
+  );
+}
+
+function Values({ panel, update }: Fields) {
+  const unit = panel.unit ?? "";
+  // An imported panel can have any unit.
+  const units = Object.hasOwn(UNITS, unit) ? UNITS : { ...UNITS, [unit]: unit };
+  const titleOf = (value: string, title: string) =>
+    !value && panel.grafana ? "As imported" : title;
+  return (
+    <>
       <div class="editor-row">
         <label>
           Type
@@ -222,23 +266,7 @@ function Appearance({ panel, update }: Fields) {
         <NumberField label="Minimum" value={panel.min} onChange={(min) => update({ min })} />
         <NumberField label="Maximum" value={panel.max} onChange={(max) => update({ max })} />
       </div>
-      <div class="editor-row">
-        <NumberField
-          label="Width, of 24"
-          max={24}
-          value={panel.width}
-          placeholder={DEFAULT_WIDTH}
-          onChange={(width) => update({ width })}
-        />
-        <NumberField
-          label="Height"
-          max={40}
-          value={panel.height}
-          placeholder={DEFAULT_HEIGHT}
-          onChange={(height) => update({ height })}
-        />
-      </div>
-    </fieldset>
+    </>
   );
 }
 

@@ -22,6 +22,6 @@ export const NEW_PANEL: Panel = { title: "", queries: [{ expr: "" }] };
 
 const isNew = (panel: Panel) => panel === NEW_PANEL;
 
-/** Returns whether `panel` lacks a query. A panel that had none, such as a text, needs none. */
-export const lacksQuery = (original: Panel, panel: Panel) =>
-  original.queries.length > 0 && !panel.queries.some(({ expr }) => expr.trim());
+/** A text needs no query, and nor does an imported panel that only says why it cannot be shown. */
+export const lacksQuery = ({ text, unsupported, queries }: Panel) =>
+  text == null && !unsupported?.length && !queries.some(({ expr }) => expr.trim());
