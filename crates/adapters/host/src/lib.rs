@@ -10,6 +10,7 @@ mod error;
 pub mod file;
 pub mod limits;
 pub mod mounts;
+pub mod netlink;
 pub mod pool;
 pub mod procfs;
 mod root;

@@ -1,7 +1,8 @@
 //! Reads the MTU and counters of a network interface.
 
-use super::netlink::{Netlink, Request, attribute, u32_at};
+use super::netlink::{Netlink, Request};
 use super::sys::field;
+use peermon_host::netlink::{attribute, u32_at};
 
 /// `RTM_GETLINK`, with a `struct ifinfomsg`.
 const GET_LINK: Request = Request {

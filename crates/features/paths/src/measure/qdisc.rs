@@ -1,8 +1,9 @@
 //! Reads queueing disciplines.
 
-use super::netlink::{Netlink, Request, attribute, u32_at};
+use super::netlink::{Netlink, Request};
 use super::sys::field;
 use peermon_diagnosis::Qdisc;
+use peermon_host::netlink::{attribute, u32_at};
 
 /// `RTM_GETQDISC`, with a `struct tcmsg`.
 const GET_QDISCS: Request = Request {

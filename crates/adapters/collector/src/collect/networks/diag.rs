@@ -1,25 +1,18 @@
 //! A netlink client that dumps TCP connections. See `sock_diag(7)`, `linux/inet_diag.h` and
 //! `linux/tcp.h`.
 
+use peermon_host::netlink::{self, HEADER_BYTES, RECEIVE_BYTES, u32_at, u64_at};
 use rustix::io::Errno;
-use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
-};
+use rustix::net::netlink::SOCK_DIAG;
+use rustix::net::{AddressFamily, RecvFlags, recv};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 
-/// Maximum size of a netlink dump datagram, which holds about 100 connections.
-const RECEIVE_BYTES: usize = 32 << 10;
-
-const HEADER_BYTES: usize = 16;
-const REQUEST_BYTES: usize = 72;
+/// Size of `struct inet_diag_req_v2`.
+const REQUEST_BYTES: usize = 56;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
-const NLMSG_ERROR: u16 = 2;
-const NLMSG_DONE: u16 = 3;
 /// Range of valid `errno` values.
 const ERRNOS: std::ops::Range<u32> = 1..4096;
-/// `NLM_F_REQUEST | NLM_F_DUMP`.
-const DUMP_FLAGS: u16 = 0x301;
 const IPPROTO_TCP: u8 = 6;
 /// `1 << (INET_DIAG_INFO - 1)`, which requests a `struct tcp_info` for each socket.
 const EXT_TCP_INFO: u8 = 1 << 1;
@@ -63,25 +56,11 @@ pub(super) struct Dump {
 impl Dump {
     /// Requests all established connections of an address family.
     pub(super) fn start(family: AddressFamily) -> rustix::io::Result<Dump> {
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let socket = socket_with(
-            AddressFamily::NETLINK,
-            SocketType::DGRAM,
-            flags,
-            Some(netlink::SOCK_DIAG),
-        )?;
-
+        let socket = netlink::open(Some(SOCK_DIAG))?;
         let mut request = [0; REQUEST_BYTES];
-        request[..4].copy_from_slice(&(REQUEST_BYTES as u32).to_ne_bytes());
-        request[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
-        request[6..8].copy_from_slice(&DUMP_FLAGS.to_ne_bytes());
-        request[HEADER_BYTES] = family.as_raw() as u8;
-        request[HEADER_BYTES + 1] = IPPROTO_TCP;
-        request[HEADER_BYTES + 2] = EXT_TCP_INFO;
-        request[HEADER_BYTES + 4..HEADER_BYTES + 8]
-            .copy_from_slice(&TCPF_ESTABLISHED.to_ne_bytes());
-
-        send(&socket, &request, SendFlags::empty())?;
+        request[..3].copy_from_slice(&[family.as_raw() as u8, IPPROTO_TCP, EXT_TCP_INFO]);
+        request[4..8].copy_from_slice(&TCPF_ESTABLISHED.to_ne_bytes());
+        netlink::request(&socket, SOCK_DIAG_BY_FAMILY, true, &request)?;
         Ok(Dump {
             socket,
             buffer: vec![0; RECEIVE_BYTES],
@@ -103,14 +82,10 @@ pub(crate) fn parse_messages(
     mut bytes: &[u8],
     mut on_connection: impl FnMut(Connection),
 ) -> rustix::io::Result<bool> {
-    while let (Some(length), Some(kind)) = (u32_at(bytes, 0), u16_at(bytes, 4)) {
-        let length = length as usize;
-        let Some(body) = bytes.get(HEADER_BYTES..length) else {
-            break;
-        };
+    while let Some((kind, body)) = netlink::take_message(&mut bytes) {
         match kind {
-            NLMSG_DONE => return Ok(true),
-            NLMSG_ERROR => {
+            netlink::DONE => return Ok(true),
+            netlink::ERROR => {
                 // The payload starts with a negated `errno`.
                 let number = u32_at(body, 0).map_or(0, |n| (n as i32).unsigned_abs());
                 return Err(if ERRNOS.contains(&number) {
@@ -124,7 +99,6 @@ pub(crate) fn parse_messages(
                 .for_each(&mut on_connection),
             _ => {}
         }
-        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
     }
 
     // A leftover header means that a message was malformed, so end the dump.
@@ -144,21 +118,13 @@ fn parse_connection(bytes: &[u8]) -> Option<Connection> {
     let remote = address(24)?;
     let cookie = u64::from(u32_at(bytes, 44)?) | u64::from(u32_at(bytes, 48)?) << 32;
 
-    let mut rest = bytes.get(MESSAGE_BYTES..)?;
-    while let (Some(length), Some(kind)) = (u16_at(rest, 0), u16_at(rest, 2)) {
-        let length = usize::from(length);
-        let body = rest.get(4..length)?;
-        if kind == INET_DIAG_INFO {
-            return Some(Connection {
-                cookie,
-                local,
-                remote,
-                info: parse_tcp_info(body),
-            });
-        }
-        rest = rest.get(length.next_multiple_of(4)..)?;
-    }
-    None
+    let info = netlink::attribute(bytes.get(MESSAGE_BYTES..)?, INET_DIAG_INFO)?;
+    Some(Connection {
+        cookie,
+        local,
+        remote,
+        info: parse_tcp_info(info),
+    })
 }
 
 /// Parses a `struct tcp_info`. Newer kernels only append fields, so the offsets are stable.
@@ -175,24 +141,6 @@ fn parse_tcp_info(bytes: &[u8]) -> TcpInfo {
         min_rtt_micros: field_u32(148),
         delivery: Some(field_u64(160)).filter(|d| *d > 0 && !application_limited),
     }
-}
-
-fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
-    Some(u16::from_ne_bytes(
-        bytes.get(offset..offset + 2)?.try_into().ok()?,
-    ))
-}
-
-fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
-    Some(u32::from_ne_bytes(
-        bytes.get(offset..offset + 4)?.try_into().ok()?,
-    ))
-}
-
-fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
-    Some(u64::from_ne_bytes(
-        bytes.get(offset..offset + 8)?.try_into().ok()?,
-    ))
 }
 
 #[cfg(test)]
@@ -256,11 +204,11 @@ mod tests {
     #[test]
     fn error_and_done_messages_are_recognised() {
         assert_eq!(
-            parse_messages(&message(NLMSG_DONE, &[0; 4]), |_| ()),
+            parse_messages(&message(netlink::DONE, &[0; 4]), |_| ()),
             Ok(true)
         );
         assert_eq!(
-            parse_messages(&message(NLMSG_ERROR, &(-2_i32).to_ne_bytes()), |_| ()),
+            parse_messages(&message(netlink::ERROR, &(-2_i32).to_ne_bytes()), |_| ()),
             Err(Errno::NOENT)
         );
         assert_eq!(
