@@ -2,7 +2,7 @@
 //!
 //! Each function uses the operating system, unless its caller runs on a simulated [`Machine`]. Tasks
 //! and threads inherit the machine of the code that starts them. Timers are tokio's, whose clock the
-//! simulator pauses. See `docs/decisions/README.md`.
+//! simulator pauses. See `dev/docs/decisions.md`.
 
 pub mod allocator;
 pub mod clock;

@@ -1,7 +1,7 @@
 //! The history store of one node, and the SQL engine.
 //!
 //! A [`Store`] is a directory of pages: the node's own log, and its copies of other nodes' logs.
-//! `docs/internals/storage.md` describes the layout. All calls block, and the caller supplies the
+//! `dev/docs/storage.md` describes the layout. All calls block, and the caller supplies the
 //! time. Times that are plain integers are Unix seconds, except in buckets and pages, which use
 //! milliseconds.
 //!

@@ -25,7 +25,7 @@
 //! | [`routing`], [`settings`] | Which receivers get an alert, and what mutes it |
 //! | [`sending`] | What a receiver is owed, when that is sent, and by which node |
 //!
-//! [`view`] has what all stages know at one step, and [`protocol`] their requests. See `docs/internals/alert-state.md`.
+//! [`view`] has what all stages know at one step, and [`protocol`] their requests. See `dev/docs/alert-state.md`.
 
 pub mod attempt;
 pub mod delivery;

@@ -16,7 +16,7 @@
 //! | [`query`] | Evaluates a rule over other nodes' samples, and finds out what the result lacks |
 //! | [`scheduling`] | Decides which node evaluates which series, and when |
 //!
-//! [`preview`] and [`prometheus`] use the same code to preview and to test rules. See `docs/internals/alert-state.md`.
+//! [`preview`] and [`prometheus`] use the same code to preview and to test rules. See `dev/docs/alert-state.md`.
 
 pub mod cluster;
 pub mod definition;

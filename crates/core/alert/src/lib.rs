@@ -2,7 +2,7 @@
 //!
 //! Every node runs an [`Alerter`]. It evaluates rules, records each episode, and gossips a digest of
 //! them. For each receiver, three nodes fetch the episodes and share a log of what was sent. See
-//! `docs/internals/alert-state.md` for the protocol.
+//! `dev/docs/alert-state.md` for the protocol.
 //!
 //! This crate joins three others, and exports what the daemon needs of them:
 //!

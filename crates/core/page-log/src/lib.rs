@@ -7,7 +7,7 @@
 //!
 //! The [`Ring`] says which nodes must have a log, and a [`Link`] sends one of them the pages that
 //! it lacks. That one loop replicates a running node, passes on the log of a dead one, and repairs
-//! a store. `docs/internals/storage.md` follows a sample through it.
+//! a store. `dev/docs/storage.md` follows a sample through it.
 //!
 //! With one writer and immutable pages, copies cannot conflict. They can only lack pages, so replication
 //! needs no leader or quorum, and any node that has a page can pass it on.

@@ -15,7 +15,7 @@
 //!   windows do not fit in memory.
 //! - A series group whose inputs were incomplete is replayed once they are complete again, by a new takeover.
 //!
-//! `docs/internals/alert-state.md` lists the steps.
+//! `dev/docs/alert-state.md` lists the steps.
 
 use super::progress::{Completeness, Progress};
 use super::sharing::{Overlap, Sharing};

@@ -1,4 +1,4 @@
-//! The read path: finds the data of a query in the cluster. `docs/internals/queries.md` describes how.
+//! The read path: finds the data of a query in the cluster. `dev/docs/queries.md` describes how.
 //!
 //! A query passes these stages in order, and its result returns through them:
 //!

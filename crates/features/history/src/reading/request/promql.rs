@@ -1,4 +1,4 @@
-//! Evaluates PromQL on the nodes that have the data. `docs/internals/queries.md` describes how.
+//! Evaluates PromQL on the nodes that have the data. `dev/docs/queries.md` describes how.
 
 use super::incomplete::{self, Check};
 use super::rest::Rest;
