@@ -77,6 +77,8 @@ pub struct Context {
     pub history_imports: watch::Sender<()>,
     /// The URLs and the socket path at which the API and the web UI listen now.
     pub api_addresses: watch::Sender<Vec<String>>,
+    /// The user and the expiry of each personal token, by its hash. The access feature keeps them.
+    pub personal_tokens: watch::Sender<BTreeMap<String, (Arc<str>, peermon_model::Timestamp)>>,
     /// The source of timers for periodic work.
     pub rounds: crate::Rounds,
     /// Whether the daemon has died repeatedly. A feature must then neither load nor delete input that could be the cause.
@@ -114,6 +116,7 @@ impl Context {
             idle_intervals: watch::Sender::default(),
             history_imports: watch::Sender::default(),
             api_addresses: watch::Sender::default(),
+            personal_tokens: watch::Sender::default(),
             rounds: crate::Rounds::default(),
             is_in_safe_mode: false,
             thread: None,

@@ -5,6 +5,9 @@ use peermon_model::{NodeId, Principal};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+/// The name of any other token cannot have a colon.
+const PERSONAL_TOKEN_PREFIX: &str = "user:";
+
 /// An authenticated caller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Caller {
@@ -27,6 +30,25 @@ impl Caller {
             principal: Principal::through(id, client),
             role: Role::Viewer,
         }
+    }
+
+    /// Returns the holder of a local user's personal token.
+    ///
+    /// It is a token and not [`Principal::User`], to which the Unix socket entitles more.
+    pub fn personal_token(user: &str) -> Caller {
+        Caller {
+            principal: Principal::Token(format!("{PERSONAL_TOKEN_PREFIX}{user}").into()),
+            role: Role::User,
+        }
+    }
+
+    /// Returns the name under which the caller's jobs are recorded. For a personal token, it is the user's.
+    pub fn job_owner(&self) -> String {
+        let user = match &self.principal {
+            Principal::Token(name) => name.strip_prefix(PERSONAL_TOKEN_PREFIX),
+            _ => None,
+        };
+        user.map_or_else(|| self.principal.to_string(), String::from)
     }
 
     /// Checks that the caller has at least this role.

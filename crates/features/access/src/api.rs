@@ -21,6 +21,34 @@ pub struct CallerView {
     pub identity: String,
     /// What the caller may do.
     pub role: Role,
+    /// The `user` of the caller's jobs. It differs from `identity` only for a personal token.
+    #[serde(default)]
+    pub job_owner: Option<String>,
+}
+
+/// Creates a token with the user role, whose holder owns the caller's jobs. It ends the caller's
+/// previous one.
+///
+/// Only a local user on the Unix socket can ask. Only this daemon accepts the token, for 12 hours or
+/// until it restarts.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreatePersonalToken {}
+
+impl Call for CreatePersonalToken {
+    type Response = PersonalToken;
+    const ROUTE: Route = Route::control("tokens/personal", Role::User);
+}
+
+/// The result of [`CreatePersonalToken`].
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct PersonalToken {
+    /// The secret, which cannot be retrieved again.
+    pub token: String,
+    /// The name of the node that accepts it.
+    pub node: String,
+    /// When it expires, in Unix seconds.
+    pub expires: f64,
 }
 
 /// Creates an API token that every node accepts.

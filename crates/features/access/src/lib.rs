@@ -4,6 +4,7 @@
 //! the SHA-256 hash of the secret. A secret has 256 random bits and needs no salt.
 
 pub mod api;
+mod personal;
 
 use api::{CallerView, CreateToken, CreatedToken, ListTokens, RevokeToken, TokenView, WhoAmI};
 use data_encoding::HEXLOWER;
@@ -28,6 +29,7 @@ pub const FEATURE: Feature = Feature {
     start: |cx| {
         cx.router.call(&(), whoami);
         cx.router.call(cx, create);
+        cx.router.call(cx, personal::create);
         cx.router.call(cx, list);
         cx.router.call(cx, revoke);
         cx.supervise("tokens", cx, check_stored);
@@ -53,7 +55,7 @@ async fn check_stored(cx: Context) {
 /// Checks tokens and administrator keys against the current cluster settings.
 pub struct Credentials {
     settings: Arc<dyn Settings>,
-
+    personal: watch::Receiver<personal::Tokens>,
     tokens: Mutex<Index>,
 }
 
@@ -69,7 +71,7 @@ impl Credentials {
         settings.mark_changed();
         Credentials {
             settings: Arc::clone(&cx.settings),
-
+            personal: cx.personal_tokens.subscribe(),
             tokens: Mutex::new(Index {
                 settings,
                 by_hash: HashMap::new(),
@@ -80,6 +82,11 @@ impl Credentials {
 
 impl Authenticate for Credentials {
     fn authenticate(&self, token: &str) -> Option<Caller> {
+        let sha256 = hash(token);
+        if let Some(caller) = personal::holder(&self.personal.borrow(), &sha256, now()) {
+            return Some(caller);
+        }
+
         let mut index = self.tokens.lock();
         if index.settings.has_changed().ok()? {
             let stored = index.settings.borrow_and_update().list(KEY_PREFIX);
@@ -89,7 +96,7 @@ impl Authenticate for Credentials {
                 .collect();
         }
 
-        let view = index.by_hash.get(&hash(token))?;
+        let view = index.by_hash.get(&sha256)?;
         is_current(view, now()).then(|| Caller {
             principal: Principal::Token(view.name.as_str().into()),
             role: view.role,
@@ -119,6 +126,7 @@ async fn whoami((): (), caller: Caller, _: WhoAmI) -> Result<CallerView, Error> 
     Ok(CallerView {
         identity: caller.principal.to_string(),
         role: caller.role,
+        job_owner: Some(caller.job_owner()),
     })
 }
 
