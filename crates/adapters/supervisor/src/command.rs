@@ -64,6 +64,14 @@ impl Prepared {
         Ok(Prepared { command, ends })
     }
 
+    /// Returns the path of the job's output file, if it has one.
+    pub(crate) fn output(&self) -> Option<String> {
+        match &self.ends {
+            Ends::File(_, path) => Some(path.display().to_string()),
+            Ends::Pipes { .. } | Ends::Terminal(_) => None,
+        }
+    }
+
     /// Starts the command as the leader of a new session. Returns its ID, or why it cannot be executed.
     pub(crate) fn spawn(mut self) -> (io::Result<Pid>, Ends) {
         if let Ends::File(file, _) = &self.ends {

@@ -63,6 +63,9 @@ pub struct Report {
     pub supervisor: ProcessId,
     /// The command's process group, once it has started. Until then, the report asks to start it.
     pub group: Option<u32>,
+    /// See [`peermon_job_report::JobPart::output`].
+    #[serde(default)]
+    pub output: String,
     /// How the job has ended.
     pub outcome: Option<JobOutcome>,
     /// The seconds since its start.

@@ -97,6 +97,11 @@ impl Job {
         }
     }
 
+    /// Notes that the job's terminal has got Ctrl-C, and so sends SIGINT itself.
+    pub(crate) fn note_interrupt(&mut self) {
+        self.is_interrupted = true;
+    }
+
     /// Ends the job with `outcome`, unless its command has exited or it is being ended.
     pub(crate) fn end(&mut self, outcome: JobOutcome) {
         if self.advance() && matches!(self.phase, Phase::Running) {
@@ -130,7 +135,12 @@ impl Job {
         };
         let outcome = self.imposed.unwrap_or_else(own);
         match self.is_interrupted && outcome.signal == Some(SIGINT) {
-            true => JobOutcome::cancelled(),
+            // The client exits with the command's status.
+            true => JobOutcome {
+                exit_status: outcome.exit_status,
+                signal: outcome.signal,
+                ..JobOutcome::cancelled()
+            },
             false => outcome,
         }
     }

@@ -5,7 +5,7 @@ use crate::frame;
 use crate::process::ProcessId;
 use crate::refusal::{Refusal, RefusalKind};
 use parking_lot::Mutex;
-use peermon_job_report::JobOutcome;
+use peermon_job_report::{JobOutcome, Launch};
 use peermon_model::{Backoff, NodeId};
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::io;
@@ -45,12 +45,15 @@ impl State {
 }
 
 impl Reporter {
-    pub(crate) fn new(id: &str, contact: Contact) -> io::Result<Reporter> {
+    pub(crate) fn new(id: &str, contact: Contact, output: Option<String>) -> io::Result<Reporter> {
         let state = State {
             report: Report {
                 id: id.into(),
                 attempt: contact.attempt,
                 supervisor: ProcessId::current(),
+                output: output
+                    .filter(|path| Launch::can_hold(path))
+                    .unwrap_or_default(),
                 ..Report::default()
             },
             started: Instant::now(),

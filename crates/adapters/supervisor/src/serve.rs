@@ -120,9 +120,6 @@ impl Supervisor<'_> {
 
     fn run_job(&mut self, mut spec: Spec) -> io::Result<()> {
         let contact = spec.contact.take();
-        let reporter = contact
-            .map(|contact| Reporter::new(self.id, contact))
-            .transpose()?;
         let prepared = match Prepared::new(self.id, spec) {
             Ok(prepared) => prepared,
             Err(refusal) => {
@@ -130,6 +127,9 @@ impl Supervisor<'_> {
                 return Ok(());
             }
         };
+        let reporter = contact
+            .map(|contact| Reporter::new(self.id, contact, prepared.output()))
+            .transpose()?;
         self.outbox.send(&Notice::Ready);
         let Some(Order::Go { needs_daemon }) = self.next_order() else {
             return Ok(());
@@ -147,6 +147,7 @@ impl Supervisor<'_> {
     }
 
     fn execute(&mut self, prepared: Prepared, reporter: Option<&Reporter>) -> io::Result<()> {
+        let output = prepared.output();
         let (command, ends) = prepared.spawn();
         if let Some(reporter) = reporter {
             let group = command.as_ref().map_or(0, |pid| pid.as_raw_pid());
@@ -154,12 +155,10 @@ impl Supervisor<'_> {
             self.follow(reporter)?;
         }
 
-        let mut file = None;
-        let mut output = None;
-        if let Ends::File(opened, path) = &ends {
-            file = Some(opened.try_clone()?);
-            output = Some(path.display().to_string());
-        }
+        let file = match &ends {
+            Ends::File(opened, _) => Some(opened.try_clone()?),
+            Ends::Pipes { .. } | Ends::Terminal(_) => None,
+        };
         self.outbox.send(&Notice::Started { output });
         if file.is_some() {
             self.release_login()?;
@@ -223,7 +222,12 @@ impl Supervisor<'_> {
             let timeout = job.deadline().map_or(Duration::MAX, time_until);
             match self.events.recv_timeout(timeout) {
                 Ok(Event::Order(Order::Interrupt) | Event::Signal(SIGINT)) => job.interrupt(),
-                Ok(Event::Order(order)) => relay.handle(order),
+                Ok(Event::Order(order)) => {
+                    if relay.is_ctrl_c(&order) {
+                        job.note_interrupt();
+                    }
+                    relay.handle(order);
+                }
                 Ok(Event::ClientGone) if !is_detached => job.end(JobOutcome::abandoned()),
                 Ok(Event::Cancel) => job.end(JobOutcome::cancelled()),
                 Ok(Event::Signal(SIGTERM)) => {

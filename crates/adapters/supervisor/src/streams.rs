@@ -14,6 +14,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+const CTRL_C: u8 = 3;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// What is still relayed after the job's end. It is more than a pipe holds, and bounds the output of
 /// a process that has survived.
@@ -99,6 +100,11 @@ impl Relay {
             }
         })?;
         Ok(relay)
+    }
+
+    /// Returns whether an order types Ctrl-C on the job's terminal.
+    pub(crate) fn is_ctrl_c(&self, order: &Order) -> bool {
+        self.terminal.is_some() && matches!(order, Order::Input(keys) if keys.contains(&CTRL_C))
     }
 
     /// Acts on an order that concerns the streams.

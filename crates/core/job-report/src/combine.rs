@@ -47,7 +47,13 @@ impl JobReport {
                 start: job[0].summary.start,
             })
             .collect();
+        // The advice is about the measurements, which can be lost on a node whose outcome is known.
         report.advice = advice::advise(&report);
+        if let Some(launch) = &report.launch {
+            for node in &mut report.nodes {
+                node.state = launch.state_on(&node.node, node.state);
+            }
+        }
         Some(report)
     }
 }

@@ -53,6 +53,10 @@ pub struct Launch {
     /// Why its state is unknown, or why it waits without a place in the order.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
+    /// In a node's own record, [`JobPart::output`]. Merging moves it there.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[schema(ignore)]
+    pub output: String,
 }
 
 /// What a job asks of each of its nodes. Zero means that it asked for none.
@@ -91,6 +95,9 @@ pub struct JobPart {
     pub state: JobState,
     /// How it ended there, or null if it has not.
     pub outcome: Option<JobOutcome>,
+    /// The path of the file to which a detached job writes there. Absent if it has over 1,024 bytes.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub output: String,
 }
 
 /// A node on which a job could not start.
@@ -127,7 +134,9 @@ impl Launch {
     pub fn is_valid(&self) -> bool {
         let setbacks = self.setbacks.iter().flat_map(|s| [&s.node, &s.reason]);
         let outcome = self.outcome.iter().map(|outcome| &outcome.text);
-        let mut texts = setbacks.chain(outcome).chain([&self.nodes, &self.note]);
+        let files = self.parts.iter().map(|part| &part.output);
+        let own = [&self.nodes, &self.note, &self.output];
+        let mut texts = setbacks.chain(outcome).chain(files).chain(own);
 
         is_run_id(&self.id)
             && are_short([&self.id, &self.name, &self.user])

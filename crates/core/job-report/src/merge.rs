@@ -125,6 +125,16 @@ impl Launch {
             _ => self.state,
         }
     }
+
+    /// Returns the job's state on `node`. Its measured processes do not show how it has ended.
+    pub(crate) fn state_on(&self, node: &str, measured: JobState) -> JobState {
+        let is_stated = |part: &&JobPart| {
+            let mut outcome = part.outcome.iter();
+            outcome.all(|outcome| outcome.kind != JobEnding::Unknown)
+        };
+        let part = self.parts.iter().find(|part| part.node == node);
+        part.filter(is_stated).map_or(measured, |part| part.state)
+    }
 }
 
 /// The latest records of each daemon, from which the merged ones follow.
@@ -147,12 +157,14 @@ impl Launches {
             node: node.into(),
             state: launch.state,
             outcome: launch.outcome.clone(),
+            output: launch.output.clone(),
         });
         let parts = Vec::from_iter(part);
         self.0.insert(
             key,
             Launch {
                 parts,
+                output: String::new(),
                 ..launch.clone()
             },
         );

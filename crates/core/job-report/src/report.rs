@@ -89,7 +89,7 @@ pub struct JobUsage {
 pub struct JobNode {
     /// The node's name.
     pub node: String,
-    /// Whether the job is running there.
+    /// Whether the job is running there, or how it has ended.
     pub state: JobState,
     /// How long it ran there, in seconds.
     pub seconds: f64,

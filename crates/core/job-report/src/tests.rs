@@ -333,3 +333,36 @@ fn gpu_usage_is_weighted_by_time_and_survives_a_restart() {
         assert!(job.advice.contains(part), "{}", job.advice);
     }
 }
+
+#[test]
+fn each_node_has_its_own_state_and_output_file() {
+    let mut launches = Launches::default();
+    let mut summaries = Vec::new();
+    for (node, status) in [("n1", 0), ("n2", 3)] {
+        let mut launch = Launch {
+            user: "ada".into(),
+            node_count: 2,
+            reported: 1,
+            output: format!("/work/log.{node}"),
+            ..Launch::default()
+        };
+        launch.finish(time(100), JobOutcome::exited(status));
+        launches.add(node, &launch);
+        summaries.push(NodeSummary {
+            node: node.into(),
+            summary: summary(1.0),
+        });
+    }
+    let launches = launches.merged();
+    let job = JobReport::new(Records {
+        summaries,
+        launches,
+    })
+    .expect("a report");
+
+    let states = Vec::from_iter(job.nodes.iter().map(|node| node.state));
+    assert_eq!(states, [JobState::Finished, JobState::Failed]);
+    let parts = job.launch.expect("a record").parts;
+    let files = Vec::from_iter(parts.iter().map(|part| &*part.output));
+    assert_eq!(files, ["/work/log.n2", "/work/log.n1"]);
+}

@@ -61,6 +61,8 @@ pub struct ListJobs {
     pub nodes: Option<String>,
     /// Counts only the jobs of this user.
     pub user: Option<String>,
+    /// Counts only the jobs whose name or ID contains this text, in any case.
+    pub name: Option<String>,
     /// Lists only the jobs in these states, separated by commas, such as `failed,lost`.
     pub state: Option<String>,
     /// Counts only the jobs with these IDs, separated by commas.
@@ -133,6 +135,12 @@ pub struct WaitingJob {
     pub place: u32,
     /// Its place and what it waits for, such as `3rd; needs 2 GPUs, 1 CPU on one node`.
     pub detail: String,
+    /// What it waits for, such as `2 GPUs, 1 CPU on one node (GPU model "a100")`.
+    #[serde(default)]
+    pub needs: String,
+    /// Whether the `obstacles` leave it too few nodes, so that the end of other jobs cannot help.
+    #[serde(default)]
+    pub is_blocked: bool,
     /// Up to eight nodes that would not take it even after their other jobs, with the reasons of `best`.
     #[serde(default)]
     pub obstacles: Vec<ExcludedNode>,
@@ -233,6 +241,9 @@ pub struct Turn {
     pub nodes: BestResponse,
     /// The GPUs of each of those nodes.
     pub gpus: Vec<Vec<AssignedGpu>>,
+    /// For `no_room`, whether too few nodes could ever take the job, so that waiting cannot help.
+    #[serde(default)]
+    pub is_impossible: bool,
 }
 
 /// Whether a job can start.

@@ -36,7 +36,7 @@ pub(crate) fn register(jobs: &Jobs) {
 async fn cancel(jobs: Jobs, caller: Caller, request: CancelJobs) -> Result<CancelledJobs, Error> {
     let request = &CancelHere {
         ids: request.ids.into_iter().collect(),
-        user: (caller.role != Role::Admin).then(|| caller.principal.to_string()),
+        user: (caller.role != Role::Admin).then(|| caller.job_owner()),
         running: request.running,
     };
     let cx = &jobs.cx;

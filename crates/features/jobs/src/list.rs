@@ -44,6 +44,9 @@ struct RankJobs {
     /// `None` for the present.
     to: Option<Timestamp>,
     user: Option<String>,
+    /// See [`ListJobs::name`]. It is in lower case. An older node ignores it.
+    #[serde(default)]
+    name: Option<String>,
     /// The only jobs to count, or `None` for all.
     ids: Option<BTreeSet<String>>,
     order: JobOrder,
@@ -81,17 +84,19 @@ async fn serve(jobs: Jobs, caller: Caller, query: ListJobs) -> Result<JobList, E
         return Err(Error::BadRequest(message));
     }
     let states = parse_states(query.state.as_deref())?;
+    let name = query.name.as_deref().map(str::to_lowercase);
     let mut request = RankJobs {
         from: period_start(&query)?,
         to: query.to,
         user: query.user,
+        name: name.clone(),
         ids: query
             .ids
             .map(|ids| ids.split(',').map(String::from).collect()),
         order: query.order,
-        limit: match query.state {
-            Some(_) => CANDIDATES_MAX,
-            None => limit as usize + SPARE_JOBS,
+        limit: match (&query.state, &name) {
+            (None, None) => limit as usize + SPARE_JOBS,
+            _ => CANDIDATES_MAX,
         },
     };
     let table = jobs.cx.host.table();
@@ -110,7 +115,9 @@ async fn serve(jobs: Jobs, caller: Caller, query: ListJobs) -> Result<JobList, E
 
     let _slot = jobs.queries.acquire(&caller.principal).await;
     let (mut ranking, mut unanswered) = cluster.rank(&request).await?;
-    if ranking.truncated {
+    // Not every record of a job has its name.
+    if ranking.truncated || name.is_some() {
+        request.name = None;
         request.ids = Some(ranking.jobs.iter().map(|job| job.id.clone()).collect());
         let (exact, failed) = cluster.rank(&request).await?;
         ranking.jobs = exact.jobs;
@@ -118,7 +125,9 @@ async fn serve(jobs: Jobs, caller: Caller, query: ListJobs) -> Result<JobList, E
     }
     let waiting = jobs.cx.call_as(caller.clone(), &ListWaiting {}).await?;
     add_places(&mut ranking.jobs, &waiting);
-    ranking.jobs.retain(|job| states.contains(&job.state));
+    ranking
+        .jobs
+        .retain(|job| states.contains(&job.state) && is_named(name.as_deref(), &job.id, &job.name));
     if table.nodes.iter().any(NodeEntry::is_off) {
         // Jobs are stored as events, and history knows whether the copies of a node that is off have all of those.
         let events = StoredEventsQuery {
@@ -167,6 +176,12 @@ fn parse_states(list: Option<&str>) -> Result<Vec<JobState>, Error> {
         Some(list) => list.split(',').map(parse).collect(),
         None => Ok(JobState::ALL.into()),
     }
+}
+
+/// Returns whether a job's ID or name contains `wanted`, which is in lower case.
+fn is_named(wanted: Option<&str>, id: &str, name: &str) -> bool {
+    let contains = |text: &str, wanted| text.to_lowercase().contains(wanted);
+    wanted.is_none_or(|wanted| contains(id, wanted) || contains(name, wanted))
 }
 
 /// Says where each waiting job stands in the order of the cluster.
@@ -349,6 +364,7 @@ impl RankJobs {
         period.end >= self.from
             && self.to.is_none_or(|to| period.start < to)
             && self.user.as_ref().is_none_or(|user| user == record.user())
+            && is_named(self.name.as_deref(), record.id(), record.name())
             && self
                 .ids
                 .as_ref()

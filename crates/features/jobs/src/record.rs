@@ -100,6 +100,13 @@ impl Record {
         }
     }
 
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Record::Summary(summary) => &summary.name,
+            Record::Launch(launch) => &launch.name,
+        }
+    }
+
     pub(crate) fn user(&self) -> &str {
         match self {
             Record::Summary(summary) => &summary.user,

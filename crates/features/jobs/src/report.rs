@@ -199,7 +199,7 @@ async fn gather(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobRespon
     };
 
     // In this order, a job that ends meanwhile is not mistaken for one that was lost.
-    let own_name = caller.principal.to_string();
+    let own_name = caller.job_owner();
     found.read_stored(&jobs, caller).await?;
     found.read_current(&jobs).await?;
 

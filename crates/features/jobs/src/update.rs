@@ -113,7 +113,7 @@ fn to_launch(caller: &Caller, request: &UpdateJob) -> Result<Launch, Error> {
     let duration = duration.filter(|duration| *duration <= DURATION_MAX);
     let duration = duration
         .ok_or_else(|| Error::BadRequest("`seconds` must be from 0 to ten years".into()))?;
-    let own_name = caller.principal.to_string();
+    let own_name = caller.job_owner();
     let user = request.user.clone().unwrap_or_else(|| own_name.clone());
     if user != own_name {
         caller.require(Role::Admin)?;

@@ -107,6 +107,7 @@ fn read_unused(
     output: &mut Output<'_>,
 ) -> Result<Unused, Failure> {
     let list = client.call(&ListJobs {
+        name: None,
         state: None,
         ids: None,
         nodes: args.scope.nodes.set.clone(),

@@ -208,8 +208,15 @@ fn each_part_has_its_outcome_and_impossible_jobs_are_refused() {
             report.contains("node-2: exit 3") && report.contains("node-[1,3]: exit 0"),
             "{report}"
         );
+        let file = env.path(&format!("work/peermon-{id}.out.node-2"));
+        ensure!(report.contains(&format!("node-2:{file}")), "{report}");
+        let list = |name| shell(env, &format!("peermon job list --name {name}"));
+        ensure!(list("ART")?.contains(&id) && !list("other")?.contains(&id));
 
         for (command, reason) in [
+            ("run --cpus 9 -- true", "Waiting cannot help"),
+            ("run --gpu-model h100 -- true", "Waiting cannot help"),
+            ("run -n 4 -- true", "eligible; add --allow-fewer"),
             ("run --wait --gpu-model h100 -- true", "h100"),
             ("run --wait --label role=trian -- true", "trian"),
             ("run --wait --cpus 9 -- true", "has only 8 CPUs"),

@@ -107,7 +107,7 @@ fn job_has_its_owner_s_shell_state_under_each_login_shell() {
 }
 
 fn check_streams_and_signals(version: OpenSsh) {
-    with_openssh(version, &[("script", "bsdutils")], |env, _| {
+    with_openssh(version, &[("script", "bsdutils")], |env, cluster| {
         env.configure(
             "RequestTTY force\nRemoteCommand tmux\nPermitLocalCommand yes\nLocalCommand echo hello\n\
              StdinNull yes\nSessionType none\nLocalForward 1 localhost:1\nExitOnForwardFailure yes",
@@ -138,6 +138,12 @@ fn check_streams_and_signals(version: OpenSsh) {
             ),
             "saved\n",
         );
+        let job = format!("{run} --name typed -- 'touch ready; exec sleep 600'");
+        let keys = "until test -e ready; do sleep 0.1; done; printf '\\003'";
+        let typed = format!("({keys}) | script -qec \"{job}\" /dev/null > /dev/null; echo $?");
+        check(env, &typed, "130\n");
+        await_job(cluster, "typed", JobState::Cancelled, "cancelled")?;
+
         let detached = format!("id=$({run} -d -o log -- sh job); {started}; kill -INT $(cat pid)");
         check(
             env,

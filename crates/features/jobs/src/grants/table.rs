@@ -384,6 +384,9 @@ impl Table {
             group: report.group,
         });
         if part.supervisor.is_none() {
+            if Launch::can_hold(&report.output) {
+                part.launch.output.clone_from(&report.output);
+            }
             part.launch.start =
                 before(report.seconds).clamp(part.launch.start, at.time.max(part.launch.start));
             part.launch.end = part.launch.end.max(part.launch.start);

@@ -26,7 +26,7 @@ use crate::recorder::Recorder;
 use futures_util::future::join_all;
 use logins::{Attempt, Logins};
 use parking_lot::Mutex;
-use peermon_api::{BestResponse, Caller, Error, ExcludedNode};
+use peermon_api::{BestQuery, BestResponse, Caller, Error, ExcludedNode};
 use peermon_job_report::JobOutcome;
 use peermon_model::{Extension, Instant, NodeId, Resources, Snapshot};
 use peermon_node::turns::{self, Decision, Planner, Ticket};
@@ -151,7 +151,7 @@ impl Queue {
         let mut ticket = Ticket {
             id: request.id,
             name: request.name,
-            user: caller.principal.to_string(),
+            user: caller.job_owner(),
             submitted: request.submitted.map_or_else(now, |time| time.min(now())),
             query: request.query,
             waits: request.wait,
@@ -166,9 +166,10 @@ impl Queue {
         check(&launch)?;
         check_size(&ticket)?;
         check_scope(request.scope.as_ref())?;
+        let query = ticket.query.clone();
         if ticket.waits
             && request.submitted.is_none()
-            && let Some(turn) = self.refuse_impossible(&ticket).await?
+            && let Some(turn) = self.refuse_impossible(query.clone()).await?
         {
             return Ok(turn);
         }
@@ -209,18 +210,22 @@ impl Queue {
                 "another call has replaced this one".into(),
             ))
         };
-        answer.await.unwrap_or_else(replaced)
+        let mut turn = answer.await.unwrap_or_else(replaced)?;
+        if turn.state == TurnState::NoRoom {
+            turn.is_impossible = self.refuse_impossible(query).await?.is_some();
+        }
+        Ok(turn)
     }
 
     /// Returns the answer to a job that too few nodes could ever take.
-    async fn refuse_impossible(&self, ticket: &Ticket) -> Result<Option<Turn>, Error> {
+    async fn refuse_impossible(&self, query: BestQuery) -> Result<Option<Turn>, Error> {
         let table = self.cx.host.table();
         let now = self.cx.host.now();
-        let query = ticket.query.clone();
         let lacking = blocking(move || turns::impossible(&table, &query, now)).await??;
         Ok(lacking.map(|left_out| {
             let mut turn = turn(TurnState::NoRoom);
             turn.nodes.left_out = left_out;
+            turn.is_impossible = true;
             turn
         }))
     }
@@ -436,6 +441,7 @@ impl Queue {
             retry_after: 0.0,
             nodes: found.clone(),
             gpus,
+            is_impossible: false,
         });
         let is_granted = turn.is_some();
         if !state.waiting.end_asking(now, &ticket.id, turn) || !is_granted {

@@ -84,7 +84,6 @@ fn to_waiting_job(ticket: &Ticket, place: u32, obstacles: &Obstacles) -> Waiting
     let is_limited =
         !query.conditions.is_empty() || !query.label.is_empty() || query.zone.is_some();
     let choice = if is_limited { " of its choice" } else { "" };
-    let needs = format!("needs {} on {nodes}{choice}", launch.request);
 
     let mut reasons = Vec::from_iter(query.gpu_model.iter().map(|m| format!("GPU model {m:?}")));
     reasons.extend(
@@ -96,6 +95,7 @@ fn to_waiting_job(ticket: &Ticket, place: u32, obstacles: &Obstacles) -> Waiting
         true => String::new(),
         false => format!(" ({})", reasons.join(", ")),
     };
+    let needs = format!("{} on {nodes}{choice}{gpus}", launch.request);
     // In a narrow table, the end of the text is cut off.
     let text = match &obstacles.nodes[..] {
         [first, rest @ ..] if obstacles.is_blocked => {
@@ -103,12 +103,14 @@ fn to_waiting_job(ticket: &Ticket, place: u32, obstacles: &Obstacles) -> Waiting
                 0 => String::new(),
                 count => format!(" (and {count} more)"),
             };
-            format!("{}: {}{more}; {needs}{gpus}", first.name, first.reason)
+            format!("{}: {}{more}; needs {needs}", first.name, first.reason)
         }
-        _ => needs + &gpus,
+        _ => format!("needs {needs}"),
     };
     WaitingJob {
         detail: format!("{}; {text}", ordinal(place)),
+        needs,
+        is_blocked: obstacles.is_blocked,
         obstacles: obstacles
             .nodes
             .iter()

@@ -126,7 +126,8 @@ impl Canceller<'_> {
             result => result?,
         }
         let me = self.client.call(&WhoAmI {})?;
-        if me.role != Role::Admin && jobs.iter().all(|job| job.user != me.identity) {
+        let own_name = me.job_owner.unwrap_or(me.identity);
+        if me.role != Role::Admin && jobs.iter().all(|job| job.user != own_name) {
             return Ok(());
         }
         // A job can be between two daemons when they are asked, so they are asked until it has ended.

@@ -34,7 +34,7 @@ pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
     /// A Slurm job ID, or the ID that `peermon run` printed
-    #[arg(conflicts_with_all = ["nodes", "last", "since", "unused", "limit", "state"])]
+    #[arg(conflicts_with_all = ["nodes", "last", "since", "unused", "limit", "state", "name"])]
     id: Option<String>,
     #[command(flatten)]
     list: ListArgs,
@@ -46,6 +46,9 @@ struct ListArgs {
     /// Consider only this user's jobs
     #[arg(long, short, value_name = "USER")]
     user: Option<String>,
+    /// List only the jobs whose name or ID contains this text, in any case
+    #[arg(long, value_name = "TEXT")]
+    name: Option<String>,
     #[command(flatten)]
     nodes: NodesArg,
     #[command(flatten)]
@@ -123,6 +126,7 @@ fn run_list(args: &ListArgs, client: &Client, output: &mut Output<'_>) -> Result
     let found = client.call(&ListJobs {
         nodes: args.nodes.set.clone(),
         user: args.user.clone(),
+        name: args.name.clone(),
         state: (!args.state.is_empty()).then(|| args.state.join(",")),
         ids: None,
         from: args.period.start.since,
@@ -146,7 +150,7 @@ fn run_list(args: &ListArgs, client: &Client, output: &mut Output<'_>) -> Result
         list::recent_table(&found.jobs).print(output.out, output.screen)?;
     }
     if found.truncated && !args.json {
-        output.hint("There are more jobs; use --limit, --user or --until.")?;
+        output.hint("There are more jobs; use --limit, --user, --name or --until.")?;
     }
     if !args.json && found.shares.iter().any(|user| user.waiting > 0) {
         for user in &found.shares {

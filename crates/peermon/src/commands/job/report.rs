@@ -92,6 +92,7 @@ fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
     let placed = launch.filter(|launch| !launch.nodes.is_empty());
     let nodes = placed.map(|launch| match (launch.node_count, launch.failed) {
         (1, _) | (_, 0) => launch.nodes.clone(),
+        _ if job.state == JobState::Cancelled => launch.nodes.clone(),
         (count, failed) => format!("{}; {failed} of {count} failed", launch.nodes),
     });
     let waited = placed.map(|launch| launch.start.since(launch.submitted).as_secs_f64());
@@ -150,6 +151,7 @@ fn lists(job: &JobReport, waiting: Option<&WaitingJob>) -> Vec<(&'static str, Ve
         node,
         state,
         outcome,
+        ..
     } in launch.parts.iter().filter(|_| launch.node_count > 1)
     {
         let text = outcome
@@ -164,6 +166,9 @@ fn lists(job: &JobReport, waiting: Option<&WaitingJob>) -> Vec<(&'static str, Ve
         .into_iter()
         .map(|(text, nodes)| format!("{}: {text}", nodeset::fold(nodes).text));
 
+    let files = launch.parts.iter().filter(|part| !part.output.is_empty());
+    let files = files.map(|part| format!("{}:{}", part.node, part.output));
+
     vec![
         (
             "Status",
@@ -177,6 +182,7 @@ fn lists(job: &JobReport, waiting: Option<&WaitingJob>) -> Vec<(&'static str, Ve
                 .collect(),
         ),
         ("Parts", parts.collect()),
+        ("Output", files.take(NODES_MAX).collect()),
         (
             "Not started",
             setbacks

@@ -30,7 +30,8 @@ pub(super) fn parse_id(text: &str) -> Result<String, &'static str> {
 
 /// Returns the name under which the caller's jobs are recorded.
 pub(super) fn own_name(api: &dyn Connection) -> Result<String, Error> {
-    Ok(api.call(&WhoAmI {})?.identity)
+    let me = api.call(&WhoAmI {})?;
+    Ok(me.job_owner.unwrap_or(me.identity))
 }
 
 /// Returns the caller's running, waiting and unknown jobs of `peermon run`. If the list does not hold them all, it also

@@ -7,7 +7,7 @@ use crate::output::{Output, Progress, sanitise};
 use crate::ssh_log::SSH_ERROR;
 use peermon_api::BestNode;
 use peermon_expr::nodeset;
-use peermon_jobs::api::{JobOutcome, SetbackCause};
+use peermon_jobs::api::{JobEnding, JobOutcome, SetbackCause};
 use serde_json::json;
 use signal_hook::consts::SIGTERM;
 use std::io::Write;
@@ -260,8 +260,10 @@ fn failure(end: &End) -> Option<String> {
         End::Detached => None,
         End::Outcome(outcome) => match outcome.exit_status {
             Some(0) => None,
-            Some(status) => Some(format!("exit code {status}")),
-            None => Some(outcome.text.clone()),
+            Some(status) if outcome.kind == JobEnding::Exited => {
+                Some(format!("exit code {status}"))
+            }
+            _ => Some(outcome.text.clone()),
         },
         End::NotStarted(obstacle) => Some(format!("not started: {}", obstacle.reason)),
         End::Disconnected(reason) => Some(reason.clone()),

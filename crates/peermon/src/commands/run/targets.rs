@@ -224,7 +224,7 @@ impl<'a> Placement<'a> {
             match turn.state {
                 TurnState::Granted | TurnState::Waiting => {}
                 TurnState::Cancelled => return Err(cancelled()),
-                TurnState::NoRoom => return Err(self.no_room(&job.record, turn.nodes)),
+                TurnState::NoRoom => return Err(self.no_room(&job.record, turn)),
             }
 
             let nodes = turn.nodes.best;
@@ -301,7 +301,8 @@ impl<'a> Placement<'a> {
         })
     }
 
-    fn no_room(&self, record: &Accounting, mut response: BestResponse) -> Failure {
+    fn no_room(&self, record: &Accounting, turn: Turn) -> Failure {
+        let mut response = turn.nodes;
         response.left_out.retain(|node| self.is_allowed(&node.name));
         let n = self.query.n;
         Failure::new(match response.best.len() {
@@ -313,6 +314,13 @@ impl<'a> Placement<'a> {
                 self.describe_request(record),
                 list_exclusions(&response.left_out)
             ),
+            0 if turn.is_impossible => format!(
+                "{}\nWaiting cannot help, because too few nodes could ever take this job.",
+                describe_exclusions(&response)
+            ),
+            found if turn.is_impossible => {
+                too_few(n, found, &response.left_out, "add --allow-fewer")
+            }
             0 => format!(
                 "{}\nTo wait for a node, add --wait.",
                 describe_exclusions(&response)
