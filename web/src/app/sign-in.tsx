@@ -23,7 +23,7 @@ export function Account() {
   useEffect(() => {
     caller.value = data ?? null;
   }, [data]);
-  const name = /^(?:token:proxy|token|admin):(.*)/.exec(data?.identity ?? "")?.[1];
+  const name = /^(?:proxy|token:user|token|admin):(.*)/.exec(data?.identity ?? "")?.[1];
   const request = signInRequest.value;
 
   return (
@@ -44,7 +44,7 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
   useEffect(() => dialog.current!.showModal(), []);
 
   // Only the site's own login page can end a session with its proxy.
-  const maySignOut = props.name && !caller.value?.identity.startsWith("token:proxy:");
+  const maySignOut = props.name && !caller.value?.identity.startsWith("proxy:");
 
   const signIn = async () => {
     await signInWith(text);
@@ -95,7 +95,8 @@ function SignIn(props: { reason: string; name: string | undefined; finish(ok: bo
         />
         <p class="dim">
           A token changes the cluster only on an administrator node. This tab keeps it until you
-          close it.
+          close it. To cancel your own jobs, get one with <code>peermon access login</code> on this
+          node.
         </p>
         <div class="access-row">
           <button type="submit" disabled={busy}>

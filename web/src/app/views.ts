@@ -8,6 +8,7 @@ import { Daemon } from "../views/daemon";
 import { Dashboards } from "../views/dashboards";
 import { ClusterPage, GpuPage, StoragePage, SwitchPage } from "../views/dashboards/built-in";
 import { Explorer } from "../views/explorer";
+import { Jobs } from "../views/jobs";
 import { Network } from "../views/network";
 import { Table } from "../views/nodes";
 import { Overview } from "../views/overview";
@@ -16,7 +17,6 @@ import { Services } from "../views/services";
 import { Targets } from "../views/targets";
 import { Watch } from "../views/watch";
 import { Workloads } from "../views/workloads";
-import { Jobs } from "../views/workloads/jobs";
 import { Zones } from "../views/zones";
 
 export interface View {
@@ -43,16 +43,21 @@ export const SECTIONS: Section[] = [
     views: [
       { path: "nodes", title: "All nodes", key: "n", component: Table },
       { path: "which", title: "Which machine?", key: "w", component: Placement },
-      { path: "workloads", title: "Workloads", key: "u", component: Workloads },
-      { path: "jobs", title: "Jobs", key: "i", component: Jobs },
       { path: "compare", title: "Compare", key: "x", component: Compare },
+    ],
+  },
+  {
+    title: "Jobs & GPUs",
+    views: [
+      { path: "jobs", title: "Jobs", key: "i", component: Jobs },
+      { path: "gpus", title: "GPUs", key: "g", component: GpuPage },
+      { path: "workloads", title: "Workloads", key: "u", component: Workloads },
     ],
   },
   {
     title: "Dashboards",
     views: [
       { path: "dashboards", title: "Cluster", key: "c", component: ClusterPage },
-      { path: "gpus", title: "GPUs", key: "g", component: GpuPage },
       { path: "storage", title: "Storage", key: "f", component: StoragePage },
       { path: "switches", title: "Switches", key: "h", component: SwitchPage },
       { path: "saved", title: "Saved", key: "b", component: Dashboards },

@@ -10,7 +10,7 @@ import { type Gpu, GpuCells, hasFailed, memoryOf, usersOf } from "../../componen
 import { nodeUrl } from "../../dom";
 import { THRESHOLDS, troubleAt, troubleClass } from "../../thresholds";
 import * as u from "../../units";
-import { jobUrl } from "../workloads/parts";
+import { jobUrl } from "../jobs/parts";
 
 const COLUMNS = [
   "GPU",

@@ -3,7 +3,7 @@
 import { useQuery } from "../../api/endpoints";
 import { DataTable, numeric, wrapped } from "../../components/data-table";
 import * as u from "../../units";
-import { jobUrl } from "../workloads/parts";
+import { jobUrl } from "../jobs/parts";
 import type { Reports } from "./reports";
 
 const ROWS_MAX = 5;

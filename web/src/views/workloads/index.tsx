@@ -1,133 +1,202 @@
-// The Workloads view: what is running on all nodes, with its usage against its limits.
+// The Workloads view: what runs on all nodes or ran in a period, and the totals of each user.
 
+import { useMemo } from "preact/hooks";
 import { useQuery } from "../../api/endpoints";
-import type { Get } from "../../api/types";
-import { Command, Empty, Status, Unanswered } from "../../components";
-import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
-import { nodeUrl, route, setQuery } from "../../dom";
+import { Command, Empty, Prose, Status, shellQuote, Unanswered } from "../../components";
+import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
+import { narrow, nodeUrl } from "../../dom";
 import * as u from "../../units";
-import { formatCpus, jobUrl, Usage } from "./parts";
+import { jobUrl } from "../jobs/parts";
+import { Choice, parameter, TextFilter } from "./controls";
+import { formatCpus, Usage } from "./parts";
+import {
+  filterRows,
+  periodQuery,
+  periodRows,
+  periodTerm,
+  presentRows,
+  type Row,
+  sortRows,
+  sumByUser,
+} from "./rows";
 import "./workloads.css";
 
-type Workload = Get["workloads"]["workloads"][number];
-
-const KINDS = {
+const KINDS = Object.entries({
   "": "All kinds",
   job: "Jobs",
   container: "Containers",
   vm: "Virtual machines",
   service: "Services",
   user: "Users",
-};
-const COLUMNS = [
-  "Workload",
-  wideOnly("Kind"),
-  "CPUs",
-  "Memory",
-  "User",
-  "Node",
-  secondary("Reads"),
-  secondary("Writes"),
-  secondary("GPUs"),
-  numeric("Problems"),
+});
+const PERIODS: [string, string][] = [
+  ["", "Now"],
+  ["3600", "Last hour"],
+  ["86400", "Last day"],
+  ["604800", "Last 7 days"],
+  ["2592000", "Last 30 days"],
 ];
+const ORDERS = Object.entries({
+  "": "Most CPU first",
+  memory: "Most memory first",
+  gpus: "Most GPUs first",
+  read: "Most reads first",
+  written: "Most writes first",
+  name: "By name",
+  user: "By user",
+  node: "By node",
+});
 const POLL_INTERVAL_MS = 5_000;
-/** More rows than this would make the page slow. */
-const ROWS_MAX = 200;
-/** Shorter stalls occur in healthy workloads. */
-const STALL_MIN = 0.1;
+const USERS_MAX = 20;
+
+/** The headings and formats of the amounts, which are rates now and sums over a period. */
+const PRESENT = {
+  cpus: "CPUs",
+  memory: "Memory",
+  gpus: "GPUs",
+  disk: ["Reads", "Writes"],
+  formatCpus,
+  formatDisk: u.rate,
+};
+const PERIOD: typeof PRESENT = {
+  cpus: "CPU time",
+  memory: "Peak memory",
+  gpus: "Most GPUs",
+  disk: ["Read", "Written"],
+  formatCpus: u.seconds,
+  formatDisk: u.bytes,
+};
 
 export function Workloads() {
-  const { query } = route.value;
-  const kind = query.get("kind") ?? "";
-  const filter = query.get("filter") ?? "";
-  const { data, ...status } = useQuery("workloads", { kind: kind || null }, POLL_INTERVAL_MS);
+  const [kind, last, order] = [parameter("kind"), parameter("last"), parameter("order")];
+  const seconds = Number(last);
+  const present = useQuery(last ? null : "workloads", { kind: kind || null }, POLL_INTERVAL_MS);
+  // A period makes every node read its history, so it is not repeated.
+  const past = useQuery(last ? "query" : null, { query: periodQuery(seconds, kind), brief: true });
+  const { data, ...status } = last ? past : present;
 
-  const matching = (data?.workloads ?? []).filter(({ id, name, user, node }) =>
-    [id, name, user, node].some((text) => text?.includes(filter.trim())),
+  const all = useMemo(
+    () => (data ? ("workloads" in data ? presentRows(data) : periodRows(data)) : []),
+    [data],
   );
+  const rows = sortRows(filterRows(all, parameter("filter")), order);
+  const amounts = last ? PERIOD : PRESENT;
+  const command = last
+    ? `peermon query ${shellQuote(`sum by (user, kind) (${periodTerm("cpus", seconds, kind)})`)}`
+    : `peermon workloads${kind ? ` --kind ${shellQuote(kind)}` : ""}`;
+  const lacksRows = last
+    ? !!past.data?.warnings.length
+    : !!present.data?.omitted || Object.keys(present.data?.unanswered ?? {}).length > 0;
   return (
-    <section class="panel workloads" aria-label="Workloads">
-      <h1>Workloads</h1>
-      <div class="workloads-controls">
-        <select
-          aria-label="Kind"
-          value={kind}
-          onChange={(event) => setParameter("kind", event.currentTarget.value)}
-        >
-          {Object.entries(KINDS).map(([value, title]) => (
-            <option value={value}>{title}</option>
+    <div class="workloads">
+      <section class="panel" aria-label="Workloads">
+        <h1>Workloads</h1>
+        <div class="workloads-controls">
+          <TextFilter name="filter" label="Name, user, node" id="filter" />
+          <Choice name="kind" label="Kind" options={KINDS} />
+          <Choice name="last" label="Period" options={PERIODS} />
+          <Choice name="order" label="Order" options={ORDERS} />
+        </div>
+        <Status {...status} />
+        {!last && <Unanswered nodes={present.data?.unanswered} />}
+        {!last && !!present.data?.omitted && (
+          <p class="warn">A limit leaves out {u.count(present.data.omitted, "workload")}.</p>
+        )}
+        {last &&
+          past.data?.warnings.map((warning) => (
+            <p class="warn">
+              <Prose text={warning} />
+            </p>
           ))}
-        </select>
-        <input
-          type="search"
-          aria-label="Filter workloads"
-          placeholder="Filter by name, user or node"
-          value={filter}
-          onInput={(event) => setParameter("filter", event.currentTarget.value)}
-        />
-      </div>
-      <Status {...status} />
-      <Unanswered nodes={data?.unanswered} />
-      {!!data?.omitted && (
-        <p class="warn">A limit leaves out {u.count(data.omitted, "workload")}.</p>
+        {data && rows.length === 0 && <Empty title="No workload matches" />}
+        <List rows={rows} amounts={amounts} />
+        <Command text={command} description="for this list" />
+      </section>
+      {rows.length > 0 && (
+        <Totals sums={sortRows(sumByUser(rows), order)} amounts={amounts} lacksRows={lacksRows} />
       )}
-      {data && matching.length === 0 && <Empty title="No workload matches" />}
-      <DataTable columns={COLUMNS} rows={matching.slice(0, ROWS_MAX).map(cells)} />
-      {matching.length > ROWS_MAX && (
-        <p class="dim">
-          Showing the busiest {ROWS_MAX} of {matching.length}. Use the filter to find others.
-        </p>
+    </div>
+  );
+}
+
+function List({ rows, amounts }: { rows: Row[]; amounts: typeof PRESENT }) {
+  const columns = [
+    narrow.value ? wrapped("Workload") : "Workload",
+    wideOnly("Kind"),
+    amounts.cpus,
+    amounts.memory,
+    wideOnly("User"),
+    wideOnly("Node"),
+    ...amounts.disk.map(secondary),
+    secondary(amounts.gpus),
+    secondary("Problems"),
+  ];
+  const cells = (row: Row) => [
+    <>
+      <Name row={row} />
+      {narrow.value && (
+        <>
+          <p class="dim">
+            {row.user ?? row.kind} on {row.node}
+          </p>
+          <p class="warn">{row.problems.join(", ")}</p>
+        </>
       )}
-      <Command
-        text={`peermon workloads${kind ? ` --kind ${kind}` : ""}`}
-        description="for this list"
+    </>,
+    row.kind,
+    <Usage used={row.cpus} limit={row.cpu_limit} format={amounts.formatCpus} />,
+    <Usage used={row.memory} limit={row.memory_limit} format={u.bytes} />,
+    row.user ?? u.DASH,
+    <a href={nodeUrl(row.node)}>{row.node}</a>,
+    u.optional(row.read, amounts.formatDisk),
+    u.optional(row.written, amounts.formatDisk),
+    u.optional(row.gpus, u.integer),
+    <span class="warn">{row.problems.join(", ")}</span>,
+  ];
+  return <DataTable columns={columns} rows={rows.map(cells)} />;
+}
+
+function Name({ row: { kind, id, name } }: { row: Row }) {
+  if (kind !== "job")
+    return <span title={id}>{name ?? id.replace(/^([0-9a-f-]{12})[0-9a-f-]{20,}$/, "$1")}</span>;
+  return (
+    <>
+      <a href={jobUrl(id)}>{id}</a> <span class="dim">{name}</span>
+    </>
+  );
+}
+
+function Totals(props: { sums: Row[]; amounts: typeof PRESENT; lacksRows: boolean }) {
+  const { sums, amounts, lacksRows } = props;
+  const total = (value: Row["cpus"], format: (value: number) => string) =>
+    u.optional(value, (value) => (lacksRows ? "≥ " : "") + format(value));
+  // The peaks of a period came at different times, so they have no sum.
+  const hasLevels = amounts === PRESENT;
+  return (
+    <section class="panel" aria-label="Totals by user">
+      <h2>Totals by user</h2>
+      <DataTable
+        initialRows={USERS_MAX}
+        columns={[
+          "User",
+          "Kind",
+          numeric(amounts.cpus),
+          ...(hasLevels ? [numeric(amounts.memory), secondary(amounts.gpus)] : []),
+          ...amounts.disk.map(secondary),
+        ]}
+        rows={sums.map((sum) => [
+          sum.user ?? <span class="dim">no user</span>,
+          sum.kind,
+          total(sum.cpus, amounts.formatCpus),
+          ...(hasLevels ? [total(sum.memory, u.bytes), total(sum.gpus, u.integer)] : []),
+          total(sum.read, amounts.formatDisk),
+          total(sum.written, amounts.formatDisk),
+        ])}
       />
+      <p class="dim">
+        These cover the list above. Kinds are not added up, because a user's usage includes their
+        containers.
+      </p>
     </section>
   );
-}
-
-function setParameter(name: string, value: string) {
-  const query = new URLSearchParams(route.value.query);
-  if (value) query.set(name, value);
-  else query.delete(name);
-  setQuery(query);
-}
-
-function cells(workload: Workload) {
-  const { id, kind, name, node, user } = workload;
-  return [
-    kind === "job" ? (
-      <>
-        <a href={jobUrl(id)}>{id}</a> <span class="dim">{name}</span>
-      </>
-    ) : (
-      <span title={id}>{name ?? id.replace(/^([0-9a-f-]{12})[0-9a-f-]{20,}$/, "$1")}</span>
-    ),
-    kind,
-    <Usage used={workload.cpus} limit={workload.cpu_limit} format={formatCpus} />,
-    <Usage used={workload.memory} limit={workload.memory_limit} format={u.bytes} />,
-    user ?? u.DASH,
-    <a href={nodeUrl(node)}>{node}</a>,
-    u.optional(workload.read, u.rate),
-    u.optional(workload.written, u.rate),
-    u.optional(workload.gpus, u.integer),
-    <span class="warn">{problems(workload).join(", ")}</span>,
-  ];
-}
-
-function problems(workload: Workload): string[] {
-  const stalls = {
-    throttled: workload.throttled,
-    "waits for CPU": workload.cpu_pressure,
-    "waits for memory": workload.memory_pressure,
-    "waits for I/O": workload.io_pressure,
-  };
-  return [
-    ...(workload.healthy === false ? ["unhealthy"] : []),
-    ...(workload.oom_kills ? [u.count(workload.oom_kills, "OOM kill")] : []),
-    ...Object.entries(stalls)
-      .filter(([, ratio]) => (ratio ?? 0) >= STALL_MIN)
-      .map(([name, ratio]) => `${name} ${u.percent(ratio!)}`),
-  ];
 }

@@ -1,0 +1,274 @@
+// Finds, explains and cancels jobs on a node with two imitated GPUs.
+// Usage: node e2e/jobs.mjs PEERMON [DIRECTORY FOR SCREENSHOTS]
+
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { request } from "node:http";
+import { createServer } from "node:net";
+import { tmpdir, userInfo } from "node:os";
+import { join, resolve } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+import { checkAccessibility, launch, open } from "./browser.mjs";
+
+const TIMEOUT_MS = 60_000;
+const GIB = 2 ** 30;
+/** More jobs than one list shows. */
+const SWEEP_JOBS = 520;
+
+const program = resolve(process.argv[2]);
+const screenshots = process.argv[3];
+const home = mkdtempSync(join(tmpdir(), "peermon-jobs-"));
+const socket = join(home, "api.sock");
+const env = { PATH: `${home}:${process.env.PATH}`, HOME: home, PEERMON_API: socket };
+const url = `http://127.0.0.1:${await freePort()}`;
+
+const daemon = await startDaemon();
+const browser = await launch();
+try {
+  await until("the GPUs are free", async () => (await api("gpus")).gpus.length === 2);
+  const { page, violations } = await open(browser, url);
+  page.setDefaultTimeout(TIMEOUT_MS);
+  const holder = await submit("holder", "--gpu-model", "a100");
+  const byModel = await submit("by-model", "--gpu-model", "a100");
+  const byMemory = await submit("by-memory", "--gpu-mem", "40G");
+
+  await checkReasons(page, byModel, byMemory);
+  await checkOnlyTheOwnerCancels(page, byMemory);
+  await checkJobThatStartsMeanwhile(page, holder, byModel);
+  await checkEachNodeHasItsOutcome(page, holder);
+  await checkFilters(page);
+  assert.deepEqual(violations, { externalRequests: [], errors: [] });
+} finally {
+  // This ends the jobs of a test that has failed.
+  await peermon("job", "cancel", "--all").catch(() => {});
+  await browser.close();
+  const exited = once(daemon, "exit");
+  if (daemon.kill()) await exited;
+  rmSync(home, { recursive: true, force: true });
+}
+
+async function checkReasons(page, byModel, byMemory) {
+  await page.goto(url);
+  await page.getByRole("navigation", { name: "Sections" }).getByText("Jobs & GPUs").click();
+  await page.getByRole("row", { name: /by-memory.*2nd.*40.0 GiB free on each GPU/ }).waitFor();
+  await checkLayouts(page, "list", page.getByText("40.0 GiB free on each GPU"));
+
+  await page.getByRole("link", { name: byModel }).click();
+  await fact(page, "Place in the queue").getByText("1", { exact: true }).waitFor();
+  await fact(page, "Request").getByText('GPU model "a100"').waitFor();
+  await page.getByText("Other jobs hold what it needs").waitFor();
+
+  await peermon("drain", "gpu-1", "--reason", "new disk", "--for", "1h");
+  await until("the job is blocked", async () => (await api("jobs/waiting")).jobs[1].is_blocked);
+  await page.goto(`${url}/#/jobs/${byMemory}`);
+  await fact(page, "Place in the queue").getByText("2", { exact: true }).waitFor();
+  await page.getByText("the end of other jobs will not help").waitFor();
+  await checkLayouts(page, "waiting", page.getByText("drained: new disk"));
+  await peermon("drain", "remove", "gpu-1");
+}
+
+async function checkOnlyTheOwnerCancels(page, id) {
+  const button = page.getByRole("button", { name: "Cancel job" });
+  const hint = page.getByRole("button", { name: "sign in as its owner or an admin" });
+  const cancel = (token, id) => api("jobs/cancel", { ids: [id], running: true }, token);
+
+  // A token that is only named after the owner.
+  const namesake = await peermon("access", "token", "add", userInfo().username, "--role", "user");
+  await signIn(page, hint, namesake);
+  await page.locator(".account", { hasText: "user" }).waitFor();
+  assert.equal(await button.count(), 0);
+  assert.deepEqual((await cancel(namesake, id)).cancelled, []);
+
+  // The owner is an admin on the socket, and their personal token is not.
+  const personal = await peermon("access", "login");
+  const other = { id: "run-0000000a", wait: true, query: { gpu_model: "a100" } };
+  await api("jobs/submit", other, namesake);
+  assert.deepEqual((await cancel(personal, other.id)).cancelled, []);
+  assert.deepEqual((await cancel(namesake, other.id)).cancelled, [other.id]);
+
+  await signIn(page, hint, personal);
+  page.once("dialog", (dialog) => dialog.accept());
+  await button.click();
+  await page.getByText("The job was cancelled while it waited.").waitFor();
+  await fact(page, "State").getByText("cancelled").waitFor();
+}
+
+async function checkJobThatStartsMeanwhile(page, holder, id) {
+  await page.goto(`${url}/#/jobs/${id}`);
+  await fact(page, "State").getByText("waiting").waitFor();
+  const asked = page.waitForEvent("dialog");
+  const clicked = page.getByRole("button", { name: "Cancel job" }).click();
+  const dialog = await asked;
+  await peermon("job", "cancel", holder);
+  await until("the job starts", async () => {
+    const { launch } = await api(`jobs/report?id=${id}`);
+    return launch.parts?.[0]?.output;
+  });
+  await dialog.accept();
+  await clicked;
+
+  await page.getByText("The job had started in the meantime. It was cancelled").waitFor();
+  await page.getByRole("row", { name: /gpu-1 cancelled/ }).waitFor();
+  assert.doesNotMatch(await page.getByRole("main").innerText(), /failed/i);
+  await checkLayouts(page, "cancelled", page.getByText(join(home, `peermon-${id}.out`)));
+}
+
+async function checkEachNodeHasItsOutcome(page, id) {
+  const job = await api(`jobs/report?id=${id}`);
+  const part = (node, state, text) => ({ node, state, outcome: { text } });
+  const parts = [part("gpu-2", "failed", "exit 3"), part("gpu-1", "finished", "exit 0")];
+  const launch = { ...job.launch, ...parts[0], nodes: "gpu-[1-2]", node_count: 2, parts };
+  const json = { ...job, state: "failed", nodes: [], launch };
+  await page.route("**/jobs/report?*", (route) => route.fulfill({ json }));
+  await page.goto(`${url}/#/jobs/${id}`);
+  await page.getByRole("row", { name: /gpu-2 failed exit 3/ }).waitFor();
+  await page.getByRole("row", { name: /gpu-1 finished exit 0/ }).waitFor();
+  await page.unroute("**/jobs/report?*");
+}
+
+async function checkFilters(page) {
+  const record = (number, user, name, outcome) => {
+    const id = `run-1${String(number).padStart(7, "0")}`;
+    return api("jobs/update", { id, user, name, node_count: 1, nodes: "gpu-1", outcome });
+  };
+  await record(0, "bob", "Tokenise", { kind: "not_started", text: "see `peermon nodes`" });
+  for (let number = 1; number <= SWEEP_JOBS; number++)
+    await record(number, "ada", "sweep", { kind: "exited", exit_status: 1, text: "exit 1" });
+
+  const rows = page.getByRole("region", { name: "Jobs" }).locator("tbody tr");
+  const found = rows.first().getByText("Tokenise");
+  await page.goto(`${url}/#/jobs`);
+  await page.getByLabel("State").selectOption("failed");
+  await page.getByText("Only the first 500 jobs are listed.").waitFor();
+  await page.getByLabel("User", { exact: true }).fill(" bob ");
+  await found.waitFor();
+  assert.equal(new URL(page.url()).hash, "#/jobs?state=failed&user=bob");
+
+  await page.reload();
+  await rows.locator("code", { hasText: "peermon nodes" }).waitFor();
+  assert.equal(await page.getByLabel("User", { exact: true }).inputValue(), "bob");
+  await page.goto(`${url}/#/jobs?name=absent`);
+  await page.getByText("No job of this period matches").waitFor();
+  await page.getByLabel("Name or ID").fill("tOKEN");
+  await found.waitFor();
+  assert.equal(await rows.count(), 1);
+}
+
+/** Checks that `essential` is on the screen of a phone, and that the page is accessible. */
+async function checkLayouts(page, name, essential) {
+  for (const [width, colorScheme] of [
+    [390, "dark"],
+    [1440, "light"],
+  ]) {
+    await page.setViewportSize({ width, height: 900 });
+    await page.emulateMedia({ colorScheme });
+    await until(`${name} fits ${width} px`, async () => {
+      const box = await essential.boundingBox();
+      return box && box.x + box.width <= width;
+    });
+    if (screenshots) await page.screenshot({ path: `${screenshots}/${name}-${width}.png` });
+  }
+  await checkAccessibility(page, name);
+}
+
+function fact(page, name) {
+  return page.locator("dt", { hasText: name }).locator("+ dd");
+}
+
+async function signIn(page, opener, token) {
+  await opener.click();
+  const dialog = page.getByRole("dialog", { name: "Sign in" });
+  await dialog.getByLabel("Administrator key or API token").fill(token);
+  await dialog.getByRole("button", { name: "Sign in", exact: true }).click();
+  await dialog.waitFor({ state: "detached" });
+}
+
+async function startDaemon() {
+  // The node is this machine, so a login only runs its command.
+  const ssh = '#!/bin/sh\nfor command; do :; done\nexec sh -c "$command"\n';
+  writeFileSync(join(home, "ssh"), ssh, { mode: 0o755 });
+  writeFileSync(join(home, "peermon.toml"), "");
+  writeFileSync(join(home, "trace"), trace());
+  const options = {
+    name: "gpu-1",
+    listen: `127.0.0.1:${await freePort()}`,
+    http: new URL(url).host,
+    socket,
+    "state-dir": join(home, "state"),
+    config: join(home, "peermon.toml"),
+    replay: join(home, "trace"),
+    "with-parent": process.pid,
+  };
+  const args = Object.entries(options).map(([name, value]) => `--${name}=${value}`);
+  return spawn(program, ["daemon", ...args], { env, stdio: ["ignore", "ignore", "inherit"] });
+}
+
+function trace() {
+  const gpu = (index, model, gib) => [
+    `sample peermon_gpu_info{gpu="${index}",vendor="nvidia",model="${model}",pci="0000:0${index}:00.0"} 1 0`,
+    `sample peermon_gpu_device_busy_ratio{gpu="${index}"} 0 0`,
+    `sample peermon_gpu_device_mem_used_bytes{gpu="${index}"} 0 0`,
+    `sample peermon_gpu_device_mem_total_bytes{gpu="${index}"} ${gib * GIB} 0`,
+  ];
+  return [
+    "peermon-trace 1",
+    "fact cpu.threads 8",
+    `fact mem.total ${64 * GIB}`,
+    ...gpu(0, "A100", 80),
+    ...gpu(1, "T4", 16),
+    "vitals cpu.busy mem.available load.1",
+    `0 ${60 * GIB} 0\n`,
+  ].join("\n");
+}
+
+async function freePort() {
+  const server = createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const { port } = server.address();
+  await once(server.close(), "close");
+  return port;
+}
+
+async function peermon(...args) {
+  const { stdout } = await promisify(execFile)(program, args, { env, cwd: home });
+  return stdout.trim();
+}
+
+/** Submits a job that runs until it is cancelled, and returns its ID. */
+function submit(name, ...request) {
+  return peermon("run", "--wait", "--detach", "--name", name, ...request, "--", "sleep", "600");
+}
+
+/** Calls the API through the Unix socket. A `body` makes it a POST. */
+async function api(path, body, token) {
+  const call = request({
+    socketPath: socket,
+    path: `/api/v1/${path}`,
+    method: body ? "POST" : "GET",
+    headers: {
+      "content-type": "application/json",
+      ...(token && { authorization: `Bearer ${token}` }),
+    },
+  });
+  const [response] = await once(call.end(body && JSON.stringify(body)), "response");
+  const text = Buffer.concat(await response.toArray()).toString();
+  assert.equal(response.statusCode, 200, `${path}: ${text}`);
+  return JSON.parse(text);
+}
+
+async function until(description, holds) {
+  const deadline = performance.now() + TIMEOUT_MS;
+  let cause;
+  while (performance.now() < deadline) {
+    try {
+      if (await holds()) return;
+    } catch (error) {
+      cause = error;
+    }
+    await sleep(100);
+  }
+  throw new Error(`timed out: ${description}`, { cause });
+}
