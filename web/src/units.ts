@@ -2,12 +2,14 @@
 // against testdata/units.json.
 
 export const DASH = "–";
+const YEAR_SECONDS = 365 * 86400;
 
-/** Like `toFixed`, but rounds exact ties to even, as Rust does. */
-function fixed(v: number, decimals: number): string {
+/** Like `toFixed`, but rounds exact ties to even, as Rust does. Zero has no sign. */
+export function fixed(v: number, decimals: number): string {
   const isTie = Math.abs(v * 2 ** (decimals + 1)) % 2 === 1;
   const scale = 10 ** decimals;
-  return (isTie ? (2 * Math.round((v * scale) / 2)) / scale : v).toFixed(decimals);
+  const text = (isTie ? (2 * Math.round((v * scale) / 2)) / scale : v).toFixed(decimals);
+  return Number(text) === 0 ? text.replace("-", "") : text;
 }
 
 /** Formats a number with about three significant digits. */
@@ -50,7 +52,8 @@ export function seconds(v: number): string {
   if (a < 99.5) return `${fixed(v, a < 9.95 ? 1 : 0)} s`;
   if (a < 5400) return `${fixed(v / 60, 0)} min`;
   if (a < 172800) return `${fixed(v / 3600, 0)} h`;
-  return `${fixed(v / 86400, 0)} d`;
+  if (a < 999.5 * 86400) return `${fixed(v / 86400, 0)} d`;
+  return `${fixed(v / YEAR_SECONDS, a < 9.95 * YEAR_SECONDS ? 1 : 0)} y`;
 }
 
 /** Formats an age, with a resolution of at most 0.1 s. */

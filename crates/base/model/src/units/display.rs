@@ -39,13 +39,14 @@ pub fn percent(ratio: f64) -> String {
     if !p.is_finite() {
         "?".to_string()
     } else if p != 0.0 && p.abs() < 9.95 {
-        format!("{p:.1} %")
+        // A tiny negative value is rounded to a zero without a sign.
+        format!("{p:.1} %").replace("-0.0", "0.0")
     } else {
-        format!("{p:.0} %")
+        format!("{:.0} %", p + 0.0)
     }
 }
 
-/// Formats a duration: `85 µs`, `1.2 s`, `3 min`, `5 h`, `12 d`.
+/// Formats a duration: `85 µs`, `1.2 s`, `3 min`, `5 h`, `12 d`, `3.2 y`.
 pub fn seconds(s: f64) -> String {
     let a = s.abs();
     if !s.is_finite() {
@@ -64,8 +65,12 @@ pub fn seconds(s: f64) -> String {
         format!("{:.0} min", s / 60.0)
     } else if a < 172_800.0 {
         format!("{:.0} h", s / 3600.0)
-    } else {
+    } else if a < 999.5 * 86_400.0 {
         format!("{:.0} d", s / 86_400.0)
+    } else {
+        let years = s / (365.0 * 86_400.0);
+        let decimals = usize::from(years.abs() < 9.95);
+        format!("{years:.decimals$} y")
     }
 }
 
@@ -75,7 +80,7 @@ pub fn exact_seconds(s: f64) -> String {
     if super::parse_duration(&rounded).is_ok_and(|parsed| parsed.as_secs_f64() == s) {
         return rounded;
     }
-    let mut units = [(3600.0, "h"), (60.0, "min")].into_iter();
+    let mut units = [(86_400.0, "d"), (3600.0, "h"), (60.0, "min")].into_iter();
     let (length, unit) = units
         .find(|(length, _)| s % length == 0.0)
         .unwrap_or((1.0, "s"));
