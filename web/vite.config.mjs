@@ -8,7 +8,7 @@ const proxy = { "/api": { target: daemon, changeOrigin: true } };
 export default defineConfig({
   // The content security policy forbids inline scripts, and supported browsers need no preload
   // polyfill.
-  build: { target: "es2022", modulePreload: { polyfill: false }, chunkSizeWarningLimit: 500 },
+  build: { target: "es2022", modulePreload: { polyfill: false }, chunkSizeWarningLimit: 1400 },
   plugins: [licences("licences.txt")],
   server: { proxy },
   preview: { proxy },

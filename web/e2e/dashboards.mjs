@@ -183,8 +183,8 @@ async function importHostileFile(page) {
   const buffer = Buffer.from(JSON.stringify(file));
   const upload = { name: "hostile.json", mimeType: "application/json", buffer };
   await page.getByLabel("A JSON file").setInputFiles(upload);
-  await page.getByText('panels of type "text" are left out').waitFor();
   await page.getByRole("button", { name: "Save" }).click();
+  await page.locator(".chart-text").waitFor();
   await page.locator("[data-state=drawn]").nth(5).waitFor();
   assert.equal(await page.locator("main :is(img, script, iframe, a, [style*=url])").count(), 0);
 }

@@ -11,7 +11,7 @@ const SOURCES = fileURLToPath(new URL("../src", import.meta.url));
 function importsOf(file) {
   const imports = readFileSync(file, "utf8").matchAll(/(?:from |import\()"(\.[^"]*)"/g);
   return [...imports].map(([, path]) =>
-    [".ts", ".tsx", "/index.tsx", ""]
+    [".ts", ".tsx", "/index.ts", "/index.tsx", ""]
       .map((end) => join(dirname(file), path) + end)
       .find(existsSync),
   );

@@ -15,7 +15,8 @@ mod tests;
 
 pub use import::{Imported, Unsupported, import};
 pub use model::{
-    Dashboard, Invalid, Override, Panel, PanelKind, PanelQuery, Reducer, Row, Threshold, Variable,
+    Dashboard, GrafanaView, Invalid, Override, Panel, PanelKind, PanelQuery, QueryFormat, Reducer,
+    Row, Threshold, Variable, VariableOrder,
 };
 
 use api::{

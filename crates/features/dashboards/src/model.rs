@@ -1,7 +1,8 @@
-//! The dashboard format. It has no field for markup, a script or a URL.
+//! The dashboard format. Only [`Panel::text`] can have markup, which the web UI sanitises.
 
 use peermon_api::Error;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use utoipa::ToSchema;
 
@@ -9,13 +10,15 @@ use utoipa::ToSchema;
 pub(crate) const COLUMNS: u32 = 24;
 pub(crate) const HEIGHT_MIN: u32 = 2;
 pub(crate) const HEIGHT_MAX: u32 = 40;
-pub(crate) const DECIMALS_MAX: u32 = 10;
+const DECIMALS_MAX: u32 = 10;
 /// Titles are stored uncompressed, and listed.
 pub(crate) const TITLE_CHARS_MAX: usize = 100;
 /// The next three limits bound the queries that opening a dashboard causes.
 const PANELS_MAX: usize = 500;
 pub(crate) const QUERIES_MAX: usize = 40;
 const VARIABLES_MAX: usize = 40;
+/// The points of a series, about as many as a wide chart has pixels.
+pub(crate) const POINTS_MAX: u32 = 1000;
 /// Ten years.
 pub(crate) const RANGE_SECONDS_MAX: u32 = 3650 * 86_400;
 /// The colours that follow the web UI's theme.
@@ -37,6 +40,9 @@ pub struct Dashboard {
     /// The variables. Each may refer to those before it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub variables: Vec<Variable>,
+    /// What an import has left out or changed, apart from the panels.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub notes: Vec<String>,
     /// The rows, from top to bottom.
     pub rows: Vec<Row>,
 }
@@ -64,8 +70,15 @@ pub struct Variable {
     #[serde(default, skip_serializing_if = "is_default")]
     pub values: Vec<String>,
     /// Keeps the options that match this regular expression, or their first captured group.
+    /// Groups named `value` and `text` give what queries get and what the menu shows.
     #[serde(default, skip_serializing_if = "is_default")]
     pub regex: String,
+    /// What the menu shows for some of the `values`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub value_names: BTreeMap<String, String>,
+    /// The order of the options from `label` or `query`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub order: VariableOrder,
     /// The initial selection. The default is the first option. `$__all` selects all.
     #[serde(default, skip_serializing_if = "is_default")]
     pub selected: Vec<String>,
@@ -81,6 +94,19 @@ pub struct Variable {
     /// Whether the reader has no control for the variable.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hidden: bool,
+}
+
+/// The order of a variable's options.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum VariableOrder {
+    /// Alphabetical, with numbers by their value.
+    #[default]
+    Ascending,
+    /// The reverse of that.
+    Descending,
+    /// As the query returns them.
+    Unsorted,
 }
 
 /// Panels under one heading. They fill a grid of 24 columns from left to right.
@@ -114,7 +140,7 @@ pub struct Panel {
     /// How the results are drawn.
     #[serde(default, rename = "type")]
     pub kind: PanelKind,
-    /// The queries.
+    /// The queries. Only a panel with `text` or `unsupported` can have none.
     pub queries: Vec<PanelQuery>,
     /// The shortest step and `$__interval` of the queries, such as `10m` or a variable.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -170,6 +196,51 @@ pub struct Panel {
     /// Repeats the panel for each selected value of this variable.
     #[serde(default, skip_serializing_if = "is_default")]
     pub repeat: String,
+    /// Markdown to show in place of results. Scripts, styles and images are left out.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub text: Option<String>,
+    /// Why an imported panel cannot be shown. It shows these reasons, and runs no query.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unsupported: Vec<String>,
+    /// How an imported panel differs from the original, although its numbers are right.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub notes: Vec<String>,
+    /// Makes the results into values as Grafana does. Of the panel's own options for showing them,
+    /// only `unit`, `scale`, `decimals`, `min`, `max` and `thresholds` then apply, as the defaults.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub grafana: Option<GrafanaView>,
+}
+
+/// The options of an imported panel, as in the JSON model of Grafana 13.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GrafanaView {
+    /// The panel's type in Grafana, such as `piechart`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Grafana's `options`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schema(value_type = BTreeMap<String, Value>)]
+    pub options: Map<String, Value>,
+    /// Grafana's `fieldConfig.defaults`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schema(value_type = BTreeMap<String, Value>)]
+    pub defaults: Map<String, Value>,
+    /// Grafana's `fieldConfig.overrides`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub overrides: Vec<Value>,
+    /// Grafana's `transformations`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub transformations: Vec<Value>,
+    /// Replaces a time range that ends now, such as `1h` or `now/d`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub time_from: String,
+    /// Moves the time range back, such as `1d`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub time_shift: String,
+    /// The number of points from which the step is derived, from 1 to 1000.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub max_points: Option<u32>,
 }
 
 /// How a panel draws its results.
@@ -207,6 +278,26 @@ pub struct PanelQuery {
     /// `$__rate_interval` is at least four times as long.
     #[serde(default, skip_serializing_if = "is_default")]
     pub min_interval: String,
+    /// The name by which the panel's `grafana` options refer to the query.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub id: String,
+    /// The form in which the panel's `grafana` options get the result.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub format: QueryFormat,
+}
+
+/// The form of a query's result in Grafana.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[schema(as = PanelQueryFormat)]
+pub enum QueryFormat {
+    /// A field for each series.
+    #[default]
+    Series,
+    /// A row for each sample, with a column for each label.
+    Table,
+    /// A field for each bucket of a histogram, without the counts of the lower buckets.
+    Heatmap,
 }
 
 /// The colour of values from some level up.
@@ -357,10 +448,17 @@ impl Dashboard {
 impl Panel {
     fn validate(&self) -> Result<(), Invalid> {
         let part = &format!("the panel {:?}", self.title);
+        let needs_queries = self.text.is_none() && self.unsupported.is_empty();
         require(
-            (1..=QUERIES_MAX).contains(&self.queries.len()),
+            (usize::from(needs_queries)..=QUERIES_MAX).contains(&self.queries.len()),
             part,
             format!("needs 1 to {QUERIES_MAX} queries"),
+        )?;
+        let points = self.grafana.as_ref().and_then(|view| view.max_points);
+        require(
+            points.is_none_or(|points| (1..=POINTS_MAX).contains(&points)),
+            part,
+            format!("needs max_points of 1 to {POINTS_MAX}"),
         )?;
         require(
             self.width

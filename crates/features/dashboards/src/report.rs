@@ -17,6 +17,12 @@ impl Report {
         }
     }
 
+    /// Returns a line of text for each problem.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
+        let problems = self.0.iter();
+        problems.map(|(problem, places)| format!("{problem} ({})", places.join(", ")))
+    }
+
     /// Returns each problem with its places.
     pub(crate) fn into_problems(self) -> impl Iterator<Item = (String, Vec<String>)> {
         self.0.into_iter()

@@ -1,6 +1,6 @@
 //! A dashboard as the value of a cluster setting.
 
-use crate::Dashboard;
+use crate::{Dashboard, Panel};
 use data_encoding::BASE64;
 use miniz_oxide::deflate::compress_to_vec;
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
@@ -8,6 +8,7 @@ use peermon_api::Error;
 use peermon_api::statement::SettingKey;
 use peermon_runtime::decode_tolerantly;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 pub(crate) const KEY_PREFIX: SettingKey<Stored> = SettingKey::new("dashboard/");
@@ -18,6 +19,9 @@ const STORED_BYTES_MAX: usize = 60 << 10;
 /// An upper estimate of the key, author and signature of a setting.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 const COMPRESSION_LEVEL: u8 = 9;
+/// Version 1.0 ignores unknown fields, so it would show other numbers for a panel with Grafana's
+/// options. A dashboard with such panels is stored below this key, and that version refuses it.
+const WRAPPER: &str = "v2";
 
 /// A dashboard as the value of a setting.
 #[derive(Clone, PartialEq, Debug, Hash, Serialize, Deserialize)]
@@ -38,7 +42,11 @@ impl Stored {
                 limit / 1024
             ))
         };
-        let json = serde_json::to_vec(dashboard).expect("all map keys are strings");
+        let mut json = serde_json::to_vec(dashboard).expect("all map keys are strings");
+        let is_imported = |panel: &Panel| panel.grafana.is_some() || !panel.unsupported.is_empty();
+        if dashboard.panels().any(is_imported) {
+            json = [format!("{{\"{WRAPPER}\":").as_bytes(), &json, b"}"].concat();
+        }
         if json.len() > JSON_BYTES_MAX {
             return Err(too_large("as JSON", json.len(), JSON_BYTES_MAX));
         }
@@ -57,8 +65,9 @@ impl Stored {
     /// Returns the dashboard without the fields that this version does not know, or `None` if it is
     /// invalid. It may have been stored by another version, or by a hostile node.
     pub(crate) fn unpack(&self) -> Option<Dashboard> {
-        let json = serde_json::from_slice(&self.json()?).ok()?;
-        let (dashboard, _) = decode_tolerantly::<Dashboard>(&json).ok()?;
+        let json: Value = serde_json::from_slice(&self.json()?).ok()?;
+        let json = json.get(WRAPPER).unwrap_or(&json);
+        let (dashboard, _) = decode_tolerantly::<Dashboard>(json).ok()?;
         dashboard.validate().ok()?;
         Some(dashboard)
     }

@@ -6,7 +6,7 @@ use peermon_api::ConnectionExt;
 use peermon_dashboards::api::{
     DashboardSummary, GetDashboard, ListDashboards, RemoveDashboard, SaveDashboard,
 };
-use peermon_dashboards::{Imported, name_from};
+use peermon_dashboards::{Imported, Panel, name_from};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -113,7 +113,8 @@ fn import(
     });
     let title = dashboard.title.clone();
     let panels = dashboard.panels().count();
-    if panels == 0 && !unsupported.is_empty() {
+    let can_show = |panel: &Panel| panel.unsupported.is_empty();
+    if !dashboard.panels().any(can_show) && !unsupported.is_empty() {
         let problems: Vec<_> = unsupported.into_iter().map(|item| item.problem).collect();
         return Err(Failure::new(format!(
             "no panel of {title:?} can be shown ({}); use Grafana for it",
@@ -160,11 +161,15 @@ fn import(
     output.line(&format!(
         "{outcome} the dashboard {name}: {title} (panels: {panels})."
     ))?;
-    if !unsupported.is_empty() {
-        output.line("Not shown as in the file:")?;
-    }
-    for item in &unsupported {
-        output.line(&format!("  {} ({})", item.problem, item.places.join(", ")))?;
+    for group in unsupported.chunk_by(|a, b| a.hides_numbers == b.hides_numbers) {
+        output.line(if group[0].hides_numbers {
+            "Panels that show a reason in place of numbers:"
+        } else {
+            "Not shown as in the file:"
+        })?;
+        for item in group {
+            output.line(&format!("  {} ({})", item.problem, item.places.join(", ")))?;
+        }
     }
     if args.dry_run {
         return Ok(());

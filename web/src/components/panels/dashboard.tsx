@@ -19,7 +19,8 @@ import {
   expandPattern,
   expandQuery,
   expandText,
-  parsePattern,
+  filterOptions,
+  resultText,
 } from "./variables";
 
 const DEFAULT_RANGE_SECONDS = 3600;
@@ -49,12 +50,16 @@ export function DashboardView(props: {
 }) {
   const { dashboard, nodes, editor } = props;
   const range = currentRange() ?? { last: dashboard.range_seconds ?? DEFAULT_RANGE_SECONDS };
-  const { choices, error } = useChoices(dashboard.variables ?? [], range);
+  const { choices, error, isLoading } = useChoices(dashboard.variables ?? [], range);
   const bindings = choices && bindingsOf(choices);
   const rows =
     bindings &&
     dashboard.rows.map((row, index) => (
-      <Repeated key={`${index} ${row.title}`} over={row.repeat} scope={{ range, bindings, nodes }}>
+      <Repeated
+        key={`${index} ${row.title}`}
+        over={row.repeat}
+        scope={{ range, bindings, nodes, isPending: isLoading }}
+      >
         {(scope) => <RowView row={row} scope={scope} index={index} editor={editor} />}
       </Repeated>
     ));
@@ -86,6 +91,11 @@ export function DashboardView(props: {
           Cannot load the variables: <Prose text={error} />
         </p>
       )}
+      {dashboard.notes?.length ? (
+        <p class="dim dashboard-notes">
+          Not as in the imported file: {dashboard.notes.join("; ")}.
+        </p>
+      ) : null}
       {!bindings && <p class="dim">Loading…</p>}
       <PanelGroup>
         {props.marksEvents ? (
@@ -146,7 +156,7 @@ function Repeated(props: {
   return (
     <>
       {binding.values.slice(0, REPEATS_MAX).map((value) => {
-        const one = { values: [value], isPattern: binding.isPattern };
+        const one = { values: [value], isPattern: binding.isPattern, names: binding.names };
         return children({ ...scope, bindings: new Map(scope.bindings).set(over, one) });
       })}
       {omitted > 0 && <p class="dim repeats-omitted">Select fewer values to see {omitted} more.</p>}
@@ -154,19 +164,26 @@ function Repeated(props: {
   );
 }
 
+/** The text of each value. */
+type Options = Map<string, string>;
+
 /** A variable with its options, which are null if the reader types the value. */
 interface Choice {
   variable: Variable;
-  options: string[] | null;
+  options: Options | null;
   selected: string[];
 }
 
 const parameter = ({ name }: Variable) => `var-${name}`;
 
 /** Resolves the variables in order, because the options of one can depend on those before it. */
-function useChoices(variables: Variable[], range: Range): { choices?: Choice[]; error?: string } {
+function useChoices(
+  variables: Variable[],
+  range: Range,
+): { choices?: Choice[]; error?: string; isLoading?: boolean } {
   const requested = variables.map((variable) => route.value.query.getAll(parameter(variable)));
-  const [state, setState] = useState<{ choices?: Choice[]; error?: string }>({});
+  const key = JSON.stringify([variables, requested, range]);
+  const [state, setState] = useState<{ key?: string; choices?: Choice[]; error?: string }>({});
   useEffect(() => {
     if (variables.length === 0) return;
     return repeat(async (signal) => {
@@ -175,15 +192,15 @@ function useChoices(variables: Variable[], range: Range): { choices?: Choice[]; 
       for (const [index, variable] of variables.entries()) {
         const options = await optionsOf(variable, bindingsOf(choices), range, signal).catch((e) => {
           error ??= `${variable.name}: ${errorMessage(e)}`;
-          return [];
+          return new Map();
         });
         choices.push({ variable, options, selected: select(variable, options, requested[index]!) });
       }
-      if (!signal.aborted) setState({ choices, error });
+      if (!signal.aborted) setState({ key, choices, error });
       return error ? RETRY_MS : undefined;
     });
-  }, [JSON.stringify([variables, requested, range])]);
-  return variables.length ? state : { choices: [] };
+  }, [key]);
+  return variables.length ? { ...state, isLoading: state.key !== key } : { choices: [] };
 }
 
 async function optionsOf(
@@ -191,7 +208,7 @@ async function optionsOf(
   bindings: Bindings,
   range: Range,
   signal: AbortSignal,
-) {
+): Promise<Options | null> {
   const period = periodOf(range);
   const text = expandQuery(variable.query ?? "", bindings, period);
   let options: string[];
@@ -201,28 +218,25 @@ async function optionsOf(
     options = (await query("query/labels", params, signal)).values;
   } else if (text) {
     const { series } = await query("query", { query: text, to: period.to }, signal);
-    options = series.map(({ labels: { __name__: name = "", ...labels }, points }) => {
-      const pairs = Object.entries(labels).map(([label, value]) => `${label}="${value}"`);
-      return `${name}{${pairs.join(", ")}} ${points[0]?.[1]} ${period.to * 1000}`;
-    });
+    options = series.map(({ labels, points }) => resultText(labels, points[0]?.[1], period.to));
   } else {
-    return variable.values?.length ? variable.values : null;
+    const names = new Map(Object.entries(variable.value_names ?? {}));
+    const values = variable.values ?? [];
+    return values.length
+      ? new Map(values.map((value) => [value, names.get(value) ?? value]))
+      : null;
   }
 
-  const regex = expandPattern(variable.regex ?? "", bindings);
-  const pattern = regex && parsePattern(regex.startsWith("/") ? regex : `/^(?:${regex})$/`);
-  const kept = options.flatMap((option) => {
-    const match = pattern ? pattern.exec(option) : [option];
-    return match ? [match[1] ?? option] : [];
-  });
-  return [...new Set(kept)].sort(collator.compare);
+  const kept = [...filterOptions(options, expandPattern(variable.regex ?? "", bindings))];
+  if (variable.order !== "unsorted") kept.sort(([, a], [, b]) => collator.compare(a, b));
+  return new Map(variable.order === "descending" ? kept.reverse() : kept);
 }
 
 /** Prefers the URL, then the dashboard's default, then the first option. */
-function select(variable: Variable, options: string[] | null, requested: string[]): string[] {
+function select(variable: Variable, options: Options | null, requested: string[]): string[] {
   const isOffered = (value: string) =>
-    value === ALL ? !!variable.all : (options?.includes(value) ?? true);
-  const first = variable.all ? [ALL] : (options?.slice(0, 1) ?? []);
+    value === ALL ? !!variable.all : (options?.has(value) ?? true);
+  const first = variable.all ? [ALL] : [...(options?.keys() ?? [])].slice(0, 1);
   // A link to a node without data must not show another node instead.
   const candidates = [requested, variable.selected?.filter(isOffered) ?? [], first];
   const selected = candidates.find((values) => values.length > 0) ?? [];
@@ -232,9 +246,13 @@ function select(variable: Variable, options: string[] | null, requested: string[
 function bindingsOf(choices: Choice[]): Bindings {
   const entries = choices.map(({ variable, options, selected }): [string, Binding] => {
     const isPattern = variable.multiple || variable.all;
-    if (!selected.includes(ALL)) return [variable.name, { values: selected, isPattern }];
+    const names = options ?? undefined;
+    if (!selected.includes(ALL)) return [variable.name, { values: selected, isPattern, names }];
     const literal = variable.all_value || undefined;
-    return [variable.name, { values: options ?? [], isPattern, literal, text: "All" }];
+    return [
+      variable.name,
+      { values: [...(options?.keys() ?? [])], isPattern, names, literal, text: "All" },
+    ];
   });
   return new Map(entries);
 }
@@ -272,9 +290,9 @@ function Picker(props: Choice & { onChange: (values: string[]) => void }) {
       </label>
     );
 
-  const offered = [...new Set([...(variable.all ? [ALL] : []), ...options, ...selected])];
+  const offered = [...new Set([...(variable.all ? [ALL] : []), ...options.keys(), ...selected])];
   const text = (value: string) =>
-    value === ALL ? "All" : value.replace("$__rate_interval", "auto");
+    value === ALL ? "All" : (options.get(value) ?? value).replace("$__rate_interval", "auto");
   if (!variable.multiple)
     return (
       <label>

@@ -6,13 +6,15 @@ import { collator } from "../../cluster/store";
 import { dark } from "../../dom";
 import * as u from "../../units";
 import { colour } from "../colour";
-import { format, isNumber, limits, reduce, thresholdColour, valueAt } from "./lines";
+import { cssColour, format, isNumber, limits, reduce, thresholdColour, valueAt } from "./lines";
 import { canvasColour, type PlotOptions, usePlot } from "./plot";
 import type { Line, Panel, ViewProps } from "./types";
 
 const LABEL_HEIGHT_PIXELS = 12;
 const LABEL_CHARACTERS_MAX = 26;
 const CHARACTER_PIXELS = 6.6;
+/** With more states than this, the legend is a scale. */
+const STATES_MAX = 20;
 
 interface Picture {
   panel: Panel;
@@ -23,7 +25,7 @@ interface Picture {
 
 export function HeatMap({ panel, frame }: ViewProps) {
   const picture = useMemo((): Picture => {
-    const rows = rowsOf(frame.lines);
+    const rows = frame.rows ? frame.lines : rowsOf(frame.lines);
     const extremes = rows.flatMap(({ values }) => [reduce(values, "min"), reduce(values, "max")]);
     const [min, max] = limits(panel, rows, extremes);
     return { panel, rows, min, max };
@@ -36,6 +38,7 @@ export function HeatMap({ panel, frame }: ViewProps) {
   const shape = rows.map(({ name }) => name).join();
   const { container } = usePlot(() => options(latest), shape, data as uPlot.AlignedData);
   const [low, high] = [min, max].map((value) => format(value, rows[0]!, panel));
+  const states = useMemo(() => (frame.rows === "states" ? statesOf(picture) : []), [picture]);
   const count = `${u.integer(rows.length)} series`;
   return (
     <>
@@ -45,15 +48,28 @@ export function HeatMap({ panel, frame }: ViewProps) {
         role="img"
         aria-label={`${panel.title}: heat map of ${count}, from ${low} to ${high}`}
       />
-      <p class="scale heat-scale">
-        {count}: {low}
-        <span class="scale-steps">
-          {Array.from({ length: 20 }, (_, i) => (
-            <i key={i} style={{ backgroundColor: fill(picture, min + ((max - min) * i) / 19) }} />
+      {states.length > 0 ? (
+        <p class="heat-states dim">
+          {states.map(([text, colour]) => (
+            <span key={text}>
+              <i class="swatch" style={{ backgroundColor: colour }} /> {text}
+            </span>
           ))}
-        </span>
-        {high}
-      </p>
+        </p>
+      ) : (
+        <p class="scale heat-scale">
+          {count}: {low}
+          <span class="scale-steps">
+            {Array.from({ length: 20 }, (_, i) => (
+              <i
+                key={i}
+                style={{ backgroundColor: fill(picture, rows[0]!, min + ((max - min) * i) / 19) }}
+              />
+            ))}
+          </span>
+          {high}
+        </p>
+      )}
     </>
   );
 }
@@ -74,8 +90,21 @@ function rowsOf(lines: Line[]): Line[] {
   }));
 }
 
-const fill = ({ panel, min, max }: Picture, value: number) =>
-  thresholdColour(panel, value) ?? colour((value - min) / (max - min), dark.peek()).fill;
+const fill = ({ panel, min, max }: Picture, { display }: Line, value: number) =>
+  cssColour(display ? display(value).colour : thresholdColour(panel, value)) ??
+  colour((value - min) / (max - min), dark.peek()).fill;
+
+/** Returns the text and colour of each value that occurs, unless there are too many. */
+function statesOf(picture: Picture): [string, string][] {
+  const states = new Map<string, string>();
+  for (const line of picture.rows) {
+    for (const value of new Set(line.values.filter(isNumber))) {
+      states.set(format(value, line), fill(picture, line, value));
+      if (states.size > STATES_MAX) return [];
+    }
+  }
+  return [...states].sort(([a], [b]) => collator.compare(a, b));
+}
 
 /** Cuts out the middle of a long name, because names often differ only in a number at their end. */
 function shorten(name: string): string {
@@ -93,17 +122,20 @@ function options(latest: { current: Picture }): PlotOptions {
 
   return {
     series: [{}, {}],
-    range: () => [0, rows.length],
-    axis: {
-      grid: { show: false },
-      size: 12 + CHARACTER_PIXELS * longest,
-      splits(plot) {
-        const height = plot.bbox.height / devicePixelRatio;
-        const every = Math.ceil((rows.length * LABEL_HEIGHT_PIXELS) / Math.max(1, height));
-        return rows.flatMap((_, i) => (i % every ? [] : [rows.length - i - 0.5]));
+    axes: [
+      {
+        scale: "y",
+        range: () => [0, rows.length],
+        grid: { show: false },
+        size: 12 + CHARACTER_PIXELS * longest,
+        splits(plot) {
+          const height = plot.bbox.height / devicePixelRatio;
+          const every = Math.ceil((rows.length * LABEL_HEIGHT_PIXELS) / Math.max(1, height));
+          return rows.flatMap((_, i) => (i % every ? [] : [rows.length - i - 0.5]));
+        },
+        values: (_, positions) => positions.map(nameAt),
       },
-      values: (_, positions) => positions.map(nameAt),
-    },
+    ],
     draw: (plot) => draw(plot, latest.current),
     describe(plot) {
       if (!plot.over.matches(":hover")) return "";
@@ -139,7 +171,7 @@ function draw(plot: uPlot, picture: Picture) {
     for (let column = 0; column < columns; column++) {
       const values = lines.map((line) => valueAt(line.values, column)).filter(isNumber);
       if (values.length === 0) continue;
-      const name = fill(picture, Math.max(...values));
+      const name = fill(picture, lines[0]!, Math.max(...values));
       if (!resolved.has(name)) resolved.set(name, canvasColour(name));
       ctx.fillStyle = resolved.get(name)!;
       ctx.fillRect(x(column), y(stripe), x(column + 1) - x(column), height);

@@ -10,11 +10,14 @@ import { Prose } from "..";
 import { useEvents } from "../history/api";
 import { Group, newGroup } from "./group";
 import { HeatMap } from "./heatmap";
+import { cssColour, isEmpty } from "./lines";
 import { type Loaded, type Scope, usePanelData } from "./load";
 import { Markers } from "./markers";
+import { TableView } from "./table";
+import { Text } from "./text";
 import { TimeSeries } from "./timeseries";
-import type { Panel, PanelType, Range, ViewProps } from "./types";
-import { Bars, Gauge, Stat, Table } from "./values";
+import type { Panel, PanelType, Range, Shown, ViewProps } from "./types";
+import { Bars, Gauge, Stat } from "./values";
 import { bind, expandText } from "./variables";
 import { GroupWarnings, useOwnWarnings, Warnings } from "./warnings";
 import "./panels.css";
@@ -34,7 +37,7 @@ export const PANEL_TYPES: Record<PanelType, { title: string; view: ComponentType
   stat: { title: "Single value", view: Stat },
   gauge: { title: "Gauge", view: Gauge },
   bars: { title: "Bars", view: Bars },
-  table: { title: "Table", view: Table },
+  table: { title: "Table", view: TableView },
 };
 
 /** Draws panels in a grid of 24 columns. */
@@ -99,21 +102,32 @@ export function LivePanel(props: {
     return () => observer.disconnect();
   }, []);
 
-  const loaded = usePanelData(panel, scope, visible);
+  const loaded = usePanelData(panel, scope, visible && runsQueries(panel));
   const title = expandText(panel.title, scope.bindings);
-  const hidden = props.hideEmpty && loaded.frame?.lines.length === 0;
+  const hidden = props.hideEmpty && loaded.frame && isEmpty(loaded.frame);
   const warnings = useOwnWarnings(title, hidden ? [] : loaded.warnings, visible);
+  const text = panel.text && expandText(panel.text, scope.bindings);
 
   return (
     <PanelBox
       elementRef={element}
-      panel={{ ...panel, title }}
+      panel={{ ...panel, title, text }}
       loaded={{ ...loaded, warnings }}
       hidden={hidden}
     >
       {props.children}
     </PanelBox>
   );
+}
+
+const runsQueries = ({ text, unsupported }: Panel) => text == null && !unsupported?.length;
+
+function stateOf(panel: Panel, { frame, error, isOutdated }: Loaded) {
+  if (panel.unsupported?.length) return "unsupported";
+  if (panel.text != null) return "text";
+  if (error) return "failed";
+  if (!frame || isOutdated) return "loading";
+  return isEmpty(frame) ? "empty" : "drawn";
 }
 
 /** Draws a panel from data that is already loaded. It belongs in a `.panel-grid`. */
@@ -125,19 +139,22 @@ export function PanelBox(props: {
   children?: ComponentChildren;
 }) {
   const { panel } = props;
-  const { frame, error, warnings, endedAt } = props.loaded;
+  const { frame, error, rangeLabel, ended } = props.loaded;
+  const warnings = [...props.loaded.warnings, ...(panel.notes ?? []).map(sentence)];
   const type = panel.type ?? "timeseries";
   const View = PANEL_TYPES[type].view;
   const width = panel.width ?? DEFAULT_WIDTH;
   const height = panel.height ?? DEFAULT_HEIGHT;
   const isSmall = width <= SMALL_WIDTH_MAX && ["stat", "gauge", "bars"].includes(type);
-  const state = error ? "failed" : !frame ? "loading" : frame.lines.length ? "drawn" : "empty";
+  const state = stateOf(panel, props.loaded);
+  const hasView = ["drawn", "loading"].includes(state) && frame && !isEmpty(frame);
   return (
     <figure
       ref={props.elementRef}
       class={`chart chart-${type}${isSmall ? " chart-small" : ""}`}
       style={{ "--width": width, "--height": height }}
       data-state={state}
+      aria-busy={state === "loading"}
       hidden={props.hidden}
       aria-label={panel.title}
     >
@@ -146,6 +163,11 @@ export function PanelBox(props: {
           <span class="chart-title" title={panel.description || panel.title}>
             {panel.title}
           </span>
+        )}
+        {rangeLabel && (
+          <small class="chart-range dim" title={rangeLabel}>
+            {rangeLabel}
+          </small>
         )}
         {warnings.length > 0 && (
           <Warnings warnings={warnings} hasRoom={height >= WARNING_LINE_HEIGHT_MIN} />
@@ -156,13 +178,32 @@ export function PanelBox(props: {
           <Prose text={error} />
         </pre>
       )}
-      {state === "empty" && <p class="chart-message dim">No data</p>}
-      {state === "drawn" && <View panel={panel} frame={frame!} />}
-      {endedAt && (
-        <small class="chart-ended warn" title={`No data after ${localTime(endedAt)}`}>
-          {age(daemonTime() - endedAt)} ago
+      {state === "unsupported" && (
+        <p class="chart-message chart-reason" tabIndex={0}>
+          <b class="warn">Cannot be shown:</b> {panel.unsupported!.join("; ")}.
+        </p>
+      )}
+      {state === "text" && <Text markdown={panel.text!} />}
+      {state === "empty" && <NoData placeholder={frame!.placeholder} />}
+      {hasView && <View panel={panel} frame={frame} />}
+      {ended && (
+        <small class="chart-ended dim" title={`No data after ${localTime(ended.time)}`}>
+          Was {ended.text}, {age(daemonTime() - ended.time)} ago
         </small>
       )}
     </figure>
+  );
+}
+
+const sentence = (text: string) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+
+/** The author of an imported panel can choose what an empty result means, such as "Down". */
+function NoData({ placeholder }: { placeholder: Shown | undefined }) {
+  const colour = cssColour(placeholder?.colour);
+  return (
+    <p class="chart-message dim" title="No data">
+      {colour && <i class="swatch" style={{ backgroundColor: colour }} />}{" "}
+      {placeholder?.text ?? "No data"}
+    </p>
   );
 }

@@ -78,17 +78,18 @@ export function valueAt(values: Values, index: number): number | null {
 /** Formats a value of a line. */
 export function format(
   value: number | null | undefined,
-  { unit, scale }: Style,
+  { unit, scale, display }: Style & Pick<Line, "display">,
   { decimals, value_names }: Partial<Panel> = {},
 ): string {
+  if (display) return display(value ?? null).text;
   if (value == null || Number.isNaN(value)) return u.DASH;
   if (value_names && Object.hasOwn(value_names, value)) return value_names[value]!;
   const scaled = value * (scale ?? 1);
   if (!isNumber(scaled)) return u.specialName(scaled)!;
-  if (unit === "ratio" && decimals != null) return `${(scaled * 100).toFixed(decimals)} %`;
+  if (unit === "ratio" && decimals != null) return `${u.fixed(scaled * 100, decimals)} %`;
   if (KNOWN_UNITS.test(unit ?? "")) return u.inUnit(scaled, unit!);
 
-  const text = decimals == null ? compact(scaled) : scaled.toFixed(decimals);
+  const text = decimals == null ? compact(scaled) : u.fixed(scaled, decimals);
   if (!unit || unit === "none" || unit === "count") return text;
   return unit === "1/s" ? `${text}/s` : `${text} ${unit}`;
 }
@@ -114,8 +115,15 @@ export const lineColour = (line: Line, index: number) =>
 
 export function thresholdColour(panel: Panel, value: number | null): string | undefined {
   if (value === null) return undefined;
-  return cssColour(panel.thresholds?.findLast(({ from }) => value >= (from ?? -Infinity))?.colour);
+  return panel.thresholds?.findLast(({ from }) => value >= (from ?? -Infinity))?.colour;
 }
+
+/** Returns the position of a value on a scale, from 0 to 1. */
+export const levelOf = (value: number | null, [min, max]: [number, number]) =>
+  Math.min(1, Math.max(0, ((value ?? min) - min) / (max - min))) || 0;
+
+export const isEmpty = ({ lines, items, tables }: Frame) =>
+  !lines.length && !items?.length && !tables?.length;
 
 /** Returns the ends of the scale of gauges, bars and heat maps. */
 export function limits(panel: Panel, lines: Line[], values: Values): [number, number] {
@@ -125,25 +133,32 @@ export function limits(panel: Panel, lines: Line[], values: Values): [number, nu
   return [min, max > min ? max : min + 1];
 }
 
+/** Identifies the stack of a line, if it is in one. Each axis and direction has its own stacks. */
+export function stackOf(line: Line, isStacked: boolean): string | undefined {
+  const name = isStacked && !line.unstacked ? "all" : line.stack;
+  return name && JSON.stringify([name, line.axis?.key, !!line.negative]);
+}
+
 /**
- * Returns the top edge of each line. Lines below the axis have their own stack. Where only some
- * lines of a stack have values, the others have no height, so that those above them are filled.
+ * Returns the top edge of each line. Where only some lines of a stack have values, the others have
+ * no height, so that those above them are filled.
  */
 export function stack(lines: Line[], isStacked: boolean): Values[] {
   const edges = lines.map(({ values }) =>
     values.map((v) => (v === undefined || isNumber(v) ? v : null)),
   );
-  for (const isNegative of [false, true]) {
-    const members = [...lines.keys()].filter(
-      (n) => isStacked && !lines[n]!.unstacked && !!lines[n]!.negative === isNegative,
-    );
+  const stacks = lines.map((line) => stackOf(line, isStacked));
+  for (const name of new Set(stacks.filter(Boolean))) {
+    const members = [...lines.keys()].filter((n) => stacks[n] === name);
+    const hasShares = lines[members[0]!]!.axis?.hasShares;
     for (const index of lines[0]?.values.keys() ?? []) {
       const column = members.map((n) => valueAt(lines[n]!.values, index));
       const hasValues = column.some(isNumber);
+      const whole = (hasShares && reduce(column, "sum")) || 1;
       let total = 0;
       for (const [position, value] of column.entries()) {
         if (isNumber(value)) total += value;
-        edges[members[position]!]![index] = hasValues ? total : null;
+        edges[members[position]!]![index] = hasValues ? total / whole : null;
       }
     }
   }
@@ -154,8 +169,8 @@ export function stack(lines: Line[], isStacked: boolean): Values[] {
 export function summarise(lines: Line[]): Line[] {
   const columns = columnsOf(lines).map((column) => column.sort((a, b) => a - b));
   const quantile = (q: number) => columns.map((c) => c[Math.round(q * (c.length - 1))] ?? null);
-  const { unit, scale } = lines[0]!;
-  const common = { unit, scale, labels: {}, query: 0 };
+  const { unit, scale, display, axis, unlisted } = lines[0]!;
+  const common = { unit, scale, display, axis, unlisted, labels: {}, query: 0 };
   const band: [Values, Values] = [quantile(0), quantile(1)];
   return [
     { ...common, name: `median of ${u.integer(lines.length)}`, values: quantile(0.5), band },
@@ -171,7 +186,7 @@ export function withOthers(lines: Line[], count: number): Line[] {
   const others = sorted.slice(count);
   const values = columnsOf(others).map((column) => reduce(column, "sum"));
   const name = `${u.integer(others.length)} others`;
-  return [...sorted.slice(0, count), { ...others[0]!, name, values, colour: "grey" }];
+  return [...sorted.slice(0, count), { ...others[0]!, name, values, colour: "grey", summary: [] }];
 }
 
 /** Returns the finite values of all lines at each time. */

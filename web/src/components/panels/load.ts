@@ -9,13 +9,14 @@ import { toNumber } from "../../units";
 import { currentRange, LARGE_CLUSTER } from "../history/api";
 import { gossipSource } from "./gossip";
 import { Group } from "./group";
-import { crop, dataStart, fittedSeconds, namer, styleOf } from "./lines";
-import type { Frame, Line, Panel, Range, Values } from "./types";
+import { crop, dataStart, fittedSeconds, isEmpty, namer, styleOf } from "./lines";
+import type { Answer, Frame, Line, Panel, Range, Values } from "./types";
 import {
   type Bindings,
   expandQuery,
   expandText,
   type Period,
+  roundStep,
   timesOf,
   withMinInterval,
 } from "./variables";
@@ -28,18 +29,25 @@ export interface Scope {
   nodes?: string;
   /** The ID of the node whose gossip to draw if it has no history. See `gossipSource`. */
   gossipOf?: string;
+  /** Whether the bindings are about to change. */
+  isPending?: boolean;
 }
 
 export interface Loaded {
   frame?: Frame;
   error?: string;
   warnings: string[];
-  /** The time of the values, if they have ended before the end of the range. */
-  endedAt?: number;
+  /** Whether the frame answers an earlier question. */
+  isOutdated?: boolean;
+  /** Describes the panel's own time range. */
+  rangeLabel?: string;
+  /** The last values of an imported panel that has none at present. */
+  ended?: { time: number; text: string };
 }
 
 interface State extends Loaded {
   subject?: string;
+  key?: string;
   /** The start of the shared axis when the frame was loaded. */
   start?: number;
 }
@@ -57,13 +65,16 @@ const IDLE_FACTOR = 4;
 const REQUESTS_MAX = 4;
 /** How much of the vitals a daemon keeps in memory. */
 const GOSSIP_SECONDS = 3600;
+/** The shortest step that Grafana's Prometheus data source derives from a number of points. */
+const GRAFANA_STEP_MIN_SECONDS = 15;
+const ENDED_VALUES_MAX = 3;
 
 /** Returns the times at which to evaluate a range, in Unix seconds. The last is its end. */
 export function periodOf(range: Range, points = POINTS) {
   const to = "last" in range ? Math.floor(daemonTime()) : range.to;
   const span = "last" in range ? range.last : range.to - range.from;
   const step = STEPS.find((s) => s * points >= span) ?? Math.ceil(span / points / 86_400) * 86_400;
-  return { from: to - Math.max(1, Math.floor(span / step)) * step, to, step };
+  return { from: to - Math.max(1, span), to, step };
 }
 
 /**
@@ -74,7 +85,7 @@ export function periodOf(range: Range, points = POINTS) {
 export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loaded {
   const { title, description, width, height, ...content } = panel;
   const subject = JSON.stringify([content, [...scope.bindings], scope.nodes]);
-  const fits = isOverTime(panel) && !currentRange();
+  const fits = isOverTime(panel) && !currentRange() && !dependsOnRange(panel);
   const key = subject + JSON.stringify([scope.range, fits]);
   const [state, setState] = useState<State>({ warnings: [] });
   const finished = useRef("");
@@ -91,7 +102,7 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
   }, [state, sharedStart]);
 
   useEffect(() => {
-    if (!active || finished.current === key) return;
+    if (!active || scope.isPending || finished.current === key) return;
     finished.current = "";
     const isWide = !(scope.nodes || panel.nodes) && table.nodes.size > LARGE_CLUSTER;
     let isFirst = true;
@@ -103,7 +114,7 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
       const points = isWide ? POINTS_IN_LARGE_CLUSTER : POINTS;
       let period = periodOf(scope.range, points);
       try {
-        let loaded = await loadLatest(panel, scope, period, signal);
+        let loaded = await load(panel, scope, period, signal);
         if (signal.aborted) return undefined;
 
         if (fits) axis.report(id, dataStart(loaded.frame), period.step);
@@ -120,13 +131,13 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
           };
         }
         if (signal.aborted) return undefined;
-        shown = { subject, start, ...loaded };
+        shown = { subject, key, start, ...loaded };
         setState(shown);
       } catch (e) {
         if (signal.aborted) return undefined;
         const error = errorMessage(e);
         if (shown) setState({ ...shown, warnings: [`Not up to date: ${error}`] });
-        else setState({ subject, error, warnings: [] });
+        else setState({ subject, key, error, warnings: [] });
         if (e instanceof ApiError && e.status === 400) return undefined;
         return isWide ? REFRESH_MAX_MS : pause(REFRESH_MIN_MS, started);
       }
@@ -135,13 +146,25 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
       finished.current = key;
       return undefined;
     });
-  }, [key, active, reloads]);
+  }, [key, active, reloads, scope.isPending]);
 
-  // Another range keeps the old picture until it has loaded. Another node must not.
-  return state.subject === subject ? state : { warnings: [] };
+  if (state.key === key && !scope.isPending) return state;
+  // While another range loads, a chart keeps its lines, which have their own time axis.
+  const keeps = state.subject === subject && isOverTime(panel);
+  return { frame: keeps ? state.frame : undefined, isOutdated: true, warnings: [] };
 }
 
-const isOverTime = ({ type }: Panel) => ["timeseries", "heatmap"].includes(type ?? "timeseries");
+/** Returns whether a shorter time axis would change the values of a panel, or is not its own. */
+const dependsOnRange = ({ grafana, queries }: Panel) =>
+  !!(
+    grafana?.time_from ||
+    grafana?.time_shift ||
+    grafana?.max_points ||
+    grafana?.transformations
+  ) || queries.some(({ expr }) => /__(range|from)/.test(expr));
+
+export const isOverTime = ({ type }: Panel) =>
+  ["timeseries", "heatmap"].includes(type ?? "timeseries");
 
 const pause = (wanted: number, started: number) =>
   Math.max(
@@ -149,70 +172,119 @@ const pause = (wanted: number, started: number) =>
     IDLE_FACTOR * (performance.now() - started),
   );
 
-/** Single values come from the end of the range or, if there are none, from the last that had some. */
-async function loadLatest(
+async function load(
   panel: Panel,
   scope: Scope,
   period: Period,
   signal: AbortSignal,
 ): Promise<Loaded & { frame: Frame }> {
-  const needsOnlyEnd = !isOverTime(panel) && (panel.reduce ?? "last") === "last";
-  const queries = panel.queries.map((one) => ({ ...one, instant: one.instant || needsOnlyEnd }));
-  const loaded = await load({ ...panel, queries }, scope, period, signal);
-  if (loaded.frame.lines.length > 0 || !queries.some(({ instant }) => instant)) return loaded;
+  if (panel.grafana) return loadImported(panel, scope, period, signal);
 
-  const overRange = queries.map((one) => ({ ...one, instant: false }));
-  // The range is only a second attempt, and a query such as `x[5m]` has no value over one.
-  const earlier = await load({ ...panel, queries: overRange }, scope, period, signal).catch(
-    () => loaded,
-  );
-  const { times, lines } = earlier.frame;
-  const last = times.findLastIndex((_, i) => lines.some(({ values }) => values[i] != null));
-  if (last < 0) return loaded;
-  const frame = { times, lines: lines.filter(({ values }) => values[last] != null) };
-  return { ...earlier, frame, endedAt: times[last] };
+  const isPresent = !isOverTime(panel) && (panel.reduce ?? "last") === "last";
+  const { answers, times, warnings } = await ask(panel, scope, period, isPresent, signal);
+  return { frame: { times, lines: linesOf(panel, answers, times) }, warnings };
 }
 
-async function load(panel: Panel, scope: Scope, period: Period, signal: AbortSignal) {
-  const periods = panel.queries.map(({ min_interval }) =>
-    withMinInterval(period, scope.bindings, panel.min_interval, min_interval),
-  );
-  const grids = periods.map(timesOf);
-  // With the times of the period, the panel has the same axis as the others.
-  const times = [...new Set([timesOf(period), ...grids].flat())].sort((a, b) => a - b);
-  const positions = new Map(times.map((time, position) => [time, position]));
-  const nodes = (panel.nodes && expandText(panel.nodes, scope.bindings)) || scope.nodes;
+/** Where Grafana shows the last value of each series in the range, this leaves out ended series. */
+async function loadImported(panel: Panel, scope: Scope, shared: Period, signal: AbortSignal) {
+  const grafana = await import("./grafana");
+  const { from, to, label } = grafana.ownRange(panel, scope.range, scope.bindings, shared);
+  const points = panel.grafana!.max_points;
+  const period = label ? periodOf({ from, to }) : { ...shared };
+  if (points) period.step = Math.max(GRAFANA_STEP_MIN_SECONDS, roundStep((to - from) / points));
 
+  const isPresent = grafana.showsPresent(panel);
+  const needsOnlyEnd = isPresent && !grafana.readsHistory(panel);
+  const { answers, times, warnings } = await ask(panel, scope, period, needsOnlyEnd, signal);
+  const frameOf = (answers: Answer[]) => grafana.toFrame(panel, answers, times, scope.bindings);
+  // A range such as "today" ends in the future.
+  const now = Math.min(to, daemonTime());
+  const frame = await frameOf(isPresent ? lasting(answers, now) : answers);
+  const loaded = { frame, warnings, rangeLabel: label };
+  if (!isPresent || !isEmpty(frame) || panel.queries.every(({ instant }) => instant)) return loaded;
+
+  const earlier = needsOnlyEnd ? await ask(panel, scope, period, false, signal) : { answers };
+  const ends = earlier.answers.flatMap(({ series }) => series.map(endOf));
+  const time = ends.reduce((a, b) => Math.max(a, b), 0);
+  const { items = [] } = await frameOf(lasting(earlier.answers, time));
+  if (time >= now || items.length === 0 || items.length > ENDED_VALUES_MAX) return loaded;
+  return { ...loaded, ended: { time, text: items.map(({ text }) => text).join(", ") } };
+}
+
+const endOf = ({ points }: Answer["series"][number]) => points.at(-1)?.[0] ?? 0;
+
+/** Keeps the series that had a value when their query was last evaluated before `time`. */
+const lasting = (answers: Answer[], time: number) =>
+  answers.map((answer) => {
+    const last = answer.times.findLast((one) => one <= time) ?? 0;
+    return { ...answer, series: answer.series.filter((one) => endOf(one) >= last) };
+  });
+
+/** Runs the queries of a panel. With `onlyEnd`, all of them are instant queries. */
+async function ask(
+  panel: Panel,
+  scope: Scope,
+  period: Period,
+  onlyEnd: boolean,
+  signal: AbortSignal,
+) {
+  const nodes = (panel.nodes && expandText(panel.nodes, scope.bindings)) || scope.nodes;
   const results = await Promise.all(
-    panel.queries.map(({ expr, instant }, index) => {
-      const { to, step } = periods[index]!;
-      const text = expandQuery(expr, scope.bindings, periods[index]!);
-      const when = instant ? { to } : { from: grids[index]![0], to, step };
-      const stored = inTurn(() => query("query", { query: text, nodes, ...when }, signal));
-      return scope.gossipOf ? orGossip(stored, text, scope, period, signal) : stored;
+    panel.queries.map(async (one) => {
+      const own = withMinInterval(period, scope.bindings, panel.min_interval, one.min_interval);
+      const { to, step } = own;
+      const times = timesOf(own);
+      const expr = expandQuery(one.expr, scope.bindings, own);
+      const when = one.instant || onlyEnd ? { to } : { from: times[0], to, step };
+      const stored = inTurn(() => query("query", { query: expr, nodes, ...when }, signal));
+      const result = await (scope.gossipOf
+        ? orGossip(stored, expr, scope, period, signal)
+        : stored);
+
+      const series = result.series.map(({ labels, unit, points }) => ({
+        labels,
+        unit,
+        points: points.flatMap(([time, value]): [number, number][] => {
+          const nearest = times[Math.round((Number(time) - times[0]!) / step)];
+          return nearest === undefined ? [] : [[nearest, toNumber(value!)]];
+        }),
+      }));
+      const legend = expandText(one.legend ?? "", scope.bindings);
+      return { result, answer: { query: { ...one, expr, legend }, times, series } };
     }),
   );
 
-  const lines = results.flatMap(({ series }, index) => {
+  const answers: Answer[] = results.map(({ answer }) => answer);
+  // With the times of the period, the panel has the same axis as the others.
+  const all = new Set([timesOf(period), ...answers.map(({ times }) => times)].flat());
+  const warnings = warningsOf(results.map(({ result }) => result));
+  return { answers, times: [...all].sort((a, b) => a - b), warnings };
+}
+
+function linesOf(panel: Panel, answers: Answer[], times: number[]): Line[] {
+  const positions = new Map(times.map((time, position) => [time, position]));
+  const lines = answers.flatMap((answer, index) => {
     const name = namer(
-      expandText(panel.queries[index]!.legend ?? "", scope.bindings),
-      series.map(({ labels }) => labels),
+      answer.query.legend!,
+      answer.series.map(({ labels }) => labels),
     );
-    const grid = grids[index]!;
-    return series.map(({ labels, points, unit }): Line => {
+    return answer.series.map(({ labels, points, unit }): Line => {
       const values: Values = times.map(() => undefined);
-      for (const time of grid) values[positions.get(time)!] = null;
-      for (const [time, value] of points) {
-        const nearest = grid[Math.round((Number(time) - grid[0]!) / periods[index]!.step)];
-        if (nearest !== undefined) values[positions.get(nearest)!] = toNumber(value!);
-      }
+      for (const time of answer.times) values[positions.get(time)!] = null;
+      for (const [time, value] of points) values[positions.get(time)!] = value;
+
       const style = styleOf(panel, name(labels));
-      const inherited = style.unit == null && { unit: panel.unit || unit, scale: panel.scale };
-      return { ...style, ...inherited, labels, query: index, values };
+      const usual = panel.unit || unit;
+      const inherited = style.unit == null && { unit: usual, scale: panel.scale };
+      const axis =
+        !inherited && style.unit !== usual
+          ? { key: `unit ${style.unit}`, isRight: true }
+          : undefined;
+      return { ...style, ...inherited, axis, labels, query: index, values };
     });
   });
-  const warnings = warningsOf(results);
-  return { frame: { times, lines: lines.filter((line) => !line.hidden) }, warnings };
+  // A table hides only the column, and still has the rows.
+  return panel.type === "table" ? lines : lines.filter((line) => !line.hidden);
 }
 
 function warningsOf(results: Result[]): string[] {

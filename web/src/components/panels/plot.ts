@@ -20,13 +20,15 @@ import {
 
 /** The parts of a plot that differ between types. */
 export type PlotOptions = Pick<uPlot.Options, "series" | "bands"> & {
-  range: uPlot.Scale.Range;
-  axis: uPlot.Axis;
+  /** The vertical axes. Series name one by its `scale`, which is `y` by default. */
+  axes: (uPlot.Axis & { scale: string; range: uPlot.Scale.Range })[];
   draw?: (plot: uPlot) => void;
   /** Returns text about the position of the pointer, to show after its time. */
   describe?: (plot: uPlot) => string;
 };
 
+/** The side of an axis. */
+export const RIGHT = 1;
 /** Shorter drags are clicks. */
 const DRAG_MIN_PIXELS = 5;
 
@@ -74,7 +76,7 @@ export const distinct = (labels: string[]) =>
   labels.map((label, index) => (label === labels[index - 1] ? null : label));
 
 function complete(
-  { series, bands, range, axis, draw, describe }: PlotOptions,
+  { series, bands, axes, draw, describe }: PlotOptions,
   events: { current: StoredEvent[] | undefined },
   examined: Examined | undefined,
   setHover: (index: number | null) => void,
@@ -124,12 +126,15 @@ function complete(
   return {
     series,
     bands: bands ?? [],
-    padding: [STRIP_PIXELS, 26, 0, 0],
+    padding: [STRIP_PIXELS, axes.some(({ side }) => side === RIGHT) ? 0 : 26, 0, 0],
     legend: { show: false },
-    scales: { x: { time: true }, y: { range } },
+    scales: {
+      x: { time: true },
+      ...Object.fromEntries(axes.map(({ scale, range }) => [scale, { range }])),
+    },
     axes: [
       { ...common, size: 24, space: 64, values: (_, ticks) => distinct(timeLabels(ticks)) },
-      { ...common, gap: 4, ...axis },
+      ...axes.map(({ range, ...axis }) => ({ ...common, gap: 4, ...axis })),
     ],
     cursor: {
       y: false,

@@ -2,18 +2,20 @@
 
 import { useMemo, useState } from "preact/hooks";
 import type uPlot from "uplot";
+import { percent } from "../../units";
 import {
   cssColour,
   format,
   lineColour,
   reduce,
   stack,
+  stackOf,
   summarise,
   valueAt,
   withOthers,
 } from "./lines";
-import { canvasColour, distinct, type PlotOptions, usePlot } from "./plot";
-import type { Line, Panel, Values, ViewProps } from "./types";
+import { canvasColour, distinct, type PlotOptions, RIGHT, usePlot } from "./plot";
+import type { Axis, Line, Panel, Values, ViewProps } from "./types";
 
 /** More lines than this are combined, because nobody can tell them apart. */
 const LINES_MAX = 40;
@@ -22,42 +24,54 @@ const POWERS_OF_TWO = Array.from({ length: 60 }, (_, i) => 2 ** i);
 const WHOLE_STEPS = Array.from({ length: 18 }, (_, i) => [1, 2, 5].map((n) => n * 10 ** i)).flat();
 const AXIS_CHARACTER_PIXELS = 6.5;
 
+/** A line with its CSS colour and its axis. */
+type Drawn = Line & { css: string; axis: Axis };
+
 export function TimeSeries({ panel, frame }: ViewProps) {
   const [isolated, setIsolated] = useState<string | null>(null);
-  const all = useMemo(() => {
-    const { lines } = frame;
-    const fewer = () => (panel.stacked ? withOthers(lines, LINES_MAX - 1) : summarise(lines));
-    const shown = lines.length > LINES_MAX ? fewer() : lines;
-    return shown.map((line, index) => {
-      const band = panel.stacked ? undefined : line.band;
-      return { ...line, band, css: lineColour(line, index) };
-    });
-  }, [frame, panel.stacked]);
+  const all = useMemo(
+    () =>
+      combined(frame.lines, !!panel.stacked).map((line, index): Drawn => {
+        const band = panel.stacked ? undefined : line.band;
+        return { ...line, band, css: lineColour(line, index), axis: axisOf(line, panel) };
+      }),
+    [frame, panel.stacked],
+  );
   const lines = useMemo(() => {
     const chosen = all.filter(({ name }) => name === isolated);
-    return chosen.length ? chosen : all;
+    return chosen.length ? chosen : all.filter(({ undrawn }) => !undrawn);
   }, [all, isolated]);
+  const axes = axesOf(lines);
 
   const data = useMemo(() => {
     const edges = lines.flatMap(({ band }) => (band ? [band[1], band[0]] : []));
     return [frame.times, ...stack(lines, !!panel.stacked), ...edges] as uPlot.AlignedData;
   }, [lines]);
-  const styles = lines.map(({ values, labels, band, ...style }) => [style, !!band]);
-  const { stacked, min, max, thresholds } = panel;
-  const shape = JSON.stringify([styles, stacked, min, max, thresholds]);
+  const styles = lines.map(({ values, labels, band, summary, ...style }) => [style, !!band]);
+  const shape = JSON.stringify([styles, panel.stacked, panel.unit]);
   const { container, hover } = usePlot(() => options(panel, lines), shape, data);
 
+  const listed = panel.hide_legend ? [] : all.filter(({ unlisted }) => !unlisted);
+  const columnsOf = (line: Line) =>
+    line.summary ??
+    (panel.legend_values ?? []).map(
+      (reducer) => `${reducer} ${format(reduce(line.values, reducer), line, panel)}`,
+    );
+  const hasColumns = !!panel.legend_values?.length || listed.some(({ summary }) => summary?.length);
+  const sideOf = ({ axis }: Drawn) => {
+    const position = axes.findIndex(({ key }) => key === axis.key);
+    if (position < 1) return "";
+    return axes.length > 2 ? ` (right axis ${position})` : " (right axis)";
+  };
   const textAt = (line: Line, index: number) => format(valueAt(line.values, index), line, panel);
   const end = frame.times.length - 1;
   const summary = all.map((line) => `${line.name} ${textAt(line, end)}`).join(", ");
   return (
     <>
       <div ref={container} class="chart-box" role="img" aria-label={`${panel.title}: ${summary}`} />
-      {!panel.hide_legend && (
-        <ul
-          class={panel.legend_values?.length ? "chart-legend chart-legend-table" : "chart-legend"}
-        >
-          {all.map((line, index) => (
+      {listed.length > 0 && (
+        <ul class={hasColumns ? "chart-legend chart-legend-table" : "chart-legend"}>
+          {listed.map((line, index) => (
             <li key={index}>
               <button
                 type="button"
@@ -66,11 +80,12 @@ export function TimeSeries({ panel, frame }: ViewProps) {
                 onClick={() => setIsolated(line.name === isolated ? null : line.name)}
               >
                 <i style={{ backgroundColor: line.css }} />
-                <span>{line.name}</span>
-                {panel.legend_values?.map((reducer) => (
-                  <small key={reducer}>
-                    {reducer} {format(reduce(line.values, reducer), line, panel)}
-                  </small>
+                <span>
+                  {line.name}
+                  {sideOf(line)}
+                </span>
+                {columnsOf(line).map((text) => (
+                  <small key={text}>{text}</small>
                 ))}
                 <b>{textAt(line, hover ?? end)}</b>
               </button>
@@ -82,63 +97,103 @@ export function TimeSeries({ panel, frame }: ViewProps) {
   );
 }
 
-function options(panel: Panel, lines: (Line & { css: string })[]): PlotOptions {
-  const isStacked = (line: Line) => !!panel.stacked && !line.unstacked;
+/** Combines lines if there are too many, and they are all drawn in the same way. */
+function combined(lines: Line[], isStacked: boolean): Line[] {
+  const kinds = new Set(
+    lines.map((l) => JSON.stringify([l.axis?.key, l.stack, l.undrawn, !!l.negative])),
+  );
+  if (lines.length <= LINES_MAX || kinds.size > 1) return lines;
+  return isStacked || lines[0]!.stack ? withOthers(lines, LINES_MAX - 1) : summarise(lines);
+}
+
+function axisOf({ axis, unit }: Line, { min, max, thresholds }: Panel): Axis {
+  return { isBinary: unit === "bytes", ...(axis ?? { key: "panel", min, max, thresholds }) };
+}
+
+/** Returns the axes of some lines. The first is drawn on the left, and the others on the right. */
+function axesOf(lines: Drawn[]): Axis[] {
+  const all = lines.map(({ axis }) => axis);
+  const axes = all.filter(({ key }, index) => all.findIndex((one) => one.key === key) === index);
+  return axes.sort((a, b) => Number(!!a.isRight) - Number(!!b.isRight));
+}
+
+function options(panel: Panel, lines: Drawn[]): PlotOptions {
+  const stacks = lines.map((line) => stackOf(line, !!panel.stacked));
+  const axes = axesOf(lines);
   const series: uPlot.Series[] = [{}];
   const edges: uPlot.Series[] = [];
   const bands: uPlot.Band[] = [];
   for (const [index, line] of lines.entries()) {
     const colour = canvasColour(line.css);
-    const isFilled = isStacked(line) || (lines.length <= 2 && !line.band && !line.dashed);
+    const isStacked = stacks[index] !== undefined;
+    const scale = line.axis.key;
+    const isFilled = isStacked || (lines.length <= 2 && !line.band && !line.dashed);
     series.push({
+      scale,
       stroke: colour,
       // The edge of a layer without height would hide that of the layer below it.
-      width: isStacked(line) ? 0 : 1.5,
+      width: isStacked ? 0 : 1.5,
       points: { show: false, filter: isolatedPoints, size: 4, fill: colour },
       ...(line.dashed && { dash: [8, 6] }),
-      ...(isFilled && { fill: `${colour}${isStacked(line) ? "b0" : "22"}` }),
+      ...(isFilled && { fill: `${colour}${isStacked ? "b0" : "22"}` }),
     });
 
-    const base = lines.findLastIndex(
-      (other, i) => i < index && isStacked(other) && !other.negative === !line.negative,
-    );
-    if (isStacked(line) && base >= 0)
+    const base = stacks.slice(0, index).lastIndexOf(stacks[index]);
+    if (isStacked && base >= 0)
       bands.push({ series: [index + 1, base + 1], dir: line.negative ? 1 : -1 });
     if (line.band) {
       const upper = 1 + lines.length + edges.length;
-      edges.push({ width: 0, points: { show: false } }, { width: 0, points: { show: false } });
+      const edge = () => ({ scale, width: 0, points: { show: false } });
+      edges.push(edge(), edge());
       bands.push({ series: [upper, upper + 1], fill: `${colour}38` });
     }
   }
 
-  const first = lines[0]!;
-  const isMirrored = lines.some((line) => line.negative);
-  const label = (value: number) =>
-    format(isMirrored ? Math.abs(value) : value, first, { value_names: panel.value_names });
   return {
     series: [...series, ...edges],
     bands,
-    range(_, low, high) {
-      const bottom = (isMirrored ? null : panel.min) ?? Math.min(0, (low ?? 0) * 1.05);
-      const top = panel.max ?? Math.max(0, (high ?? 0) * 1.05);
-      return [bottom, top > bottom ? top : bottom + 1];
+    axes: axes.map((axis, index) => ({
+      ...axisOptions(
+        panel,
+        lines.filter((line) => line.axis.key === axis.key),
+      ),
+      ...(index > 0 && { side: RIGHT, grid: { show: false } }),
+    })),
+    draw: (plot) => {
+      for (const axis of axes) drawThresholds(plot, axis);
     },
-    axis: {
-      space: 28,
-      size: (_, labels) =>
-        12 + AXIS_CHARACTER_PIXELS * Math.max(5, ...(labels ?? []).map((l) => l?.length ?? 0)),
-      values: (_, ticks) => distinct(ticks.map(label)),
-      ...(first.unit === "bytes" && { incrs: POWERS_OF_TWO }),
-      ...(first.unit === "bytes/s" && !first.scale && { incrs: WHOLE_STEPS }),
-    },
-    draw: (plot) => drawThresholds(plot, panel),
   };
 }
 
-function drawThresholds(plot: uPlot, panel: Panel) {
+/** Describes the axis that `lines` share. */
+function axisOptions({ value_names }: Panel, lines: Drawn[]): PlotOptions["axes"][number] {
+  const first = lines[0]!;
+  const { key, min, max, softMin, softMax, isBinary, hasShares } = first.axis;
+  const isMirrored = lines.some((line) => line.negative);
+  const label = (tick: number) => {
+    const value = isMirrored ? Math.abs(tick) : tick;
+    return hasShares ? percent(value) : format(value, first, { value_names });
+  };
+  return {
+    scale: key,
+    range(_, low, high) {
+      const bottom = (isMirrored ? null : min) ?? Math.min(0, softMin ?? 0, (low ?? 0) * 1.05);
+      const top = max ?? Math.max(0, softMax ?? 0, (high ?? 0) * 1.05);
+      return [bottom, top > bottom ? top : bottom + 1];
+    },
+    space: 28,
+    size: (_, labels) =>
+      12 + AXIS_CHARACTER_PIXELS * Math.max(5, ...(labels ?? []).map((l) => l?.length ?? 0)),
+    values: (_, ticks) => distinct(ticks.map(label)),
+    ...(isBinary && { incrs: POWERS_OF_TWO }),
+    ...(first.unit === "bytes/s" && !first.scale && { incrs: WHOLE_STEPS }),
+  };
+}
+
+function drawThresholds(plot: uPlot, { key, thresholds }: Axis) {
   const { ctx, bbox } = plot;
-  for (const { from, colour } of panel.thresholds ?? []) {
-    const y = from == null ? -1 : plot.valToPos(from, "y", true);
+  for (const { from, colour } of thresholds ?? []) {
+    const y = from == null ? -1 : plot.valToPos(from, key, true);
     if (y < bbox.top || y > bbox.top + bbox.height) continue;
     ctx.save();
     ctx.fillStyle = canvasColour(cssColour(colour) ?? "var(--muted)");

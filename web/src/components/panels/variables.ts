@@ -10,11 +10,41 @@ export interface Binding {
   literal?: string;
   /** Replaces the values in titles. */
   text?: string;
+  /** What titles show for some of the values. */
+  names?: Map<string, string>;
 }
 
 export type Bindings = Map<string, Binding>;
 
-const REFERENCE = /\$(\w+)|\$\{(\w+)(?::(\w+))?\}|\[\[(\w+)\]\]/g;
+const REFERENCE = /\$(\w+)|\$\{(\w+)(?::([^}]+))?\}|\[\[(\w+)(?::(\w+))?\]\]/g;
+/** The value of a variable that divides the time range into a number of steps, with a minimum. */
+const AUTO_INTERVAL = /\$\{__auto:([\d.]+):([^}]*)\}/g;
+/** Grafana rounds a step that is below the first number of seconds to the second. */
+const ROUND_STEPS = [
+  [1.5, 1],
+  [3.5, 2],
+  [7.5, 5],
+  [12.5, 10],
+  [17.5, 15],
+  [25, 20],
+  [45, 30],
+  [90, 60],
+  [210, 120],
+  [450, 300],
+  [750, 600],
+  [1050, 900],
+  [1500, 1200],
+  [2700, 1800],
+  [5400, 3600],
+  [9000, 7200],
+  [16_200, 10_800],
+  [32_400, 21_600],
+  [86_400, 43_200],
+  [604_800, 86_400],
+  [1_814_400, 604_800],
+  [3_628_800, 2_592_000],
+  [Infinity, 31_536_000],
+] as const;
 /** A rate needs two samples, and old history has one per minute. */
 const RATE_WINDOW_MIN_SECONDS = 120;
 /** The longest interval between the samples of a host metric. */
@@ -69,14 +99,19 @@ function parseInterval(text: string): number | undefined {
   return Math.ceil(seconds.reduce((a, b) => a + b));
 }
 
+/** Rounds a step in seconds as Grafana does. */
+export const roundStep = (seconds: number) => ROUND_STEPS.find(([limit]) => seconds < limit)![1];
+
 /** Expands a query. */
 export function expandQuery(text: string, bindings: Bindings, period: Period): string {
   const { from, to, step, scrape = SAMPLE_INTERVAL_SECONDS } = period;
   const span = Math.max(1, Math.round(to - from));
+  const rateWindow = Math.max(RATE_WINDOW_MIN_SECONDS, 4 * scrape, step + scrape);
   const times = bind({
     __interval: `${step}s`,
     __interval_ms: `${step * 1000}`,
-    __rate_interval: `${Math.max(RATE_WINDOW_MIN_SECONDS, 4 * scrape, step + scrape)}s`,
+    __rate_interval: `${rateWindow}s`,
+    __rate_interval_ms: `${rateWindow * 1000}`,
     __range: `${span}s`,
     __range_s: `${span}`,
     __range_ms: `${span * 1000}`,
@@ -84,21 +119,30 @@ export function expandQuery(text: string, bindings: Bindings, period: Period): s
     __to: `${to * 1000}`,
   });
   // The value of a variable can be one of these.
-  return replace(replace(text, bindings, inQuery), times, inQuery);
+  const expanded = replace(text, bindings, inQuery).replace(
+    AUTO_INTERVAL,
+    (_, count, shortest) =>
+      `${Math.max(roundStep(span / (Number(count) || 1)), parseInterval(shortest) ?? 1)}s`,
+  );
+  return replace(expanded, times, inQuery);
 }
 
 export const expandText = (text: string, bindings: Bindings) =>
-  replace(text, bindings, (binding) => binding.text ?? binding.values.join(", "));
+  replace(text, bindings, (binding, format) => formatted(binding, format) ?? textOf(binding));
+
+const textOf = ({ text, values, names }: Binding) =>
+  text ?? values.map((value) => names?.get(value) ?? value).join(", ");
 
 /** Expands a regular expression that the browser evaluates. */
 export const expandPattern = (text: string, bindings: Bindings) =>
   replace(text, bindings, ({ literal, values }) => literal ?? alternatives(values));
 
 /** Compiles `/pattern/flags`, or returns null if the text has another form or is invalid. */
-export function parsePattern(text: string): RegExp | null {
+export function parsePattern(text: string, keepsGlobal = false): RegExp | null {
+  const dropped = keepsGlobal ? /[^gims]/g : /[^ims]/g;
   const [, pattern, flags = ""] = /^\/(.*)\/([a-z]*)$/s.exec(text) ?? [];
   try {
-    return pattern === undefined ? null : new RegExp(pattern, flags.replace(/[^ims]/g, ""));
+    return pattern === undefined ? null : new RegExp(pattern, flags.replace(dropped, ""));
   } catch {
     return null;
   }
@@ -109,18 +153,68 @@ function replace(
   bindings: Bindings,
   format: (binding: Binding, format?: string) => string,
 ): string {
-  return text.replace(REFERENCE, (reference, plain, braced, formatName, bracketed) => {
+  return text.replace(REFERENCE, (reference, plain, braced, inBraces, bracketed, inBrackets) => {
     const binding = bindings.get(plain ?? braced ?? bracketed);
-    return binding ? format(binding, formatName) : reference;
+    return binding ? format(binding, inBraces ?? inBrackets) : reference;
   });
 }
 
-function inQuery({ values, isPattern, literal }: Binding, format?: string): string {
-  if (literal !== undefined) return literal;
-  if (format === "raw" || format === "csv") return values.join(",");
-  if (format === "pipe") return values.join("|");
-  const text = isPattern || format === "regex" ? alternatives(values) : values.join(",");
-  return text.replace(/[\\"]/g, "\\$&");
+function inQuery(binding: Binding, format?: string): string {
+  const { values, isPattern, literal } = binding;
+  if (literal !== undefined && format !== "text") return literal;
+  const chosen = formatted(binding, format);
+  if (chosen !== undefined && format !== "regex") return chosen;
+  return (chosen ?? (isPattern ? alternatives(values) : values.join(","))).replace(
+    /[\\"]/g,
+    "\\$&",
+  );
+}
+
+/** Applies the format in `${name:format}`, if there is one. */
+function formatted(binding: Binding, format?: string): string | undefined {
+  const { values } = binding;
+  switch (format) {
+    case "raw":
+    case "csv":
+      return values.join(",");
+    case "pipe":
+      return values.join("|");
+    case "regex":
+      return alternatives(values);
+    case "text":
+      return textOf(binding);
+    case "date:seconds":
+      return String(Math.round(Number(values[0]) / 1000));
+    default:
+      return undefined;
+  }
+}
+
+/** Writes a series as Grafana's `query_result` does. */
+export function resultText(all: Record<string, string>, value: unknown, time: number): string {
+  const { __name__: name = "", ...labels } = all;
+  const pairs = Object.entries(labels).map(([label, value]) => `${label}="${value}"`);
+  return `${name}{${pairs.join(",")}} ${value} ${time * 1000}`;
+}
+
+/**
+ * Returns the value and text of each option that matches a regular expression. They are the groups
+ * named `value` and `text`, or else the first group, or else the whole option.
+ */
+export function filterOptions(options: string[], regex: string): Map<string, string> {
+  if (!regex) return new Map(options.map((option) => [option, option]));
+  const pattern = parsePattern(regex.startsWith("/") ? regex : `/^${regex}$/`, true);
+  if (!pattern) throw new Error(`${regex} is not a valid regular expression`);
+
+  const entries = options.flatMap((option): [string, string][] => {
+    const first = pattern.global ? null : pattern.exec(option);
+    const matches = pattern.global ? [...option.matchAll(pattern)] : first ? [first] : [];
+    const named = (name: string) => matches.find(({ groups }) => groups?.[name])?.groups?.[name];
+    const [value, text] = [named("value"), named("text")];
+    if (value || text) return [[(value ?? text)!, (text ?? value)!]];
+    return matches.map((match) => [match[1] ?? option, match[1] ?? option]);
+  });
+  return new Map(entries);
 }
 
 function alternatives(values: string[]): string {

@@ -2,10 +2,17 @@
 //!
 //! The model has no stable schema, and the same field has different types in different versions. So
 //! it is read as untyped JSON, where a field of another type counts as absent.
+//!
+//! [`legacy`] rewrites old panel types as current ones, [`support`] lists what is understood, and
+//! [`panel`] keeps those options for the web UI, which applies them with Grafana's own library.
 
-mod ignored;
+mod legacy;
 mod panel;
+mod query;
 mod style;
+mod support;
+#[cfg(test)]
+mod tests;
 pub(crate) mod v2;
 mod variable;
 
@@ -13,6 +20,50 @@ use crate::model::{RANGE_SECONDS_MAX, TITLE_CHARS_MAX};
 use crate::report::Report;
 use crate::{Dashboard, Row};
 use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// What the panels of a file share.
+struct File {
+    /// The version of the model.
+    schema: u64,
+    /// The plugin of each variable or input that chooses a data source.
+    data_sources: BTreeMap<String, String>,
+    /// The library panels that were exported with the dashboard, by UID.
+    library: BTreeMap<String, Value>,
+    /// Describes a variable that changes every query.
+    filter: Option<String>,
+    /// Whether days begin in another time zone than the reader's.
+    has_own_zone: bool,
+}
+
+impl File {
+    fn new(json: &Value) -> File {
+        let variables = list(&json["templating"]["list"]);
+        let sources = list(&json["__inputs"]).iter().chain(variables);
+        let sources = sources
+            .filter(|one| one["type"] == "datasource")
+            .map(|one| {
+                let plugin = text(first(&[&one["pluginId"], &one["query"]]));
+                (text(&one["name"]).into(), plugin.into())
+            });
+        let elements = &json["__elements"];
+        let by_uid = elements
+            .as_object()
+            .into_iter()
+            .flat_map(serde_json::Map::values);
+        let library = by_uid
+            .chain(list(elements))
+            .filter(|one| one["uid"].is_string())
+            .map(|one| (text(&one["uid"]).into(), one["model"].clone()));
+        File {
+            schema: json["schemaVersion"].as_u64().unwrap_or_default(),
+            data_sources: sources.collect(),
+            library: library.collect(),
+            filter: variables.iter().find_map(variable::filter),
+            has_own_zone: !matches!(text(&json["timezone"]), "" | "browser"),
+        }
+    }
+}
 
 /// Returns the dashboard in a resource of Grafana's API.
 pub(crate) fn resource_spec(json: &Value) -> Option<&Value> {
@@ -28,9 +79,6 @@ pub(crate) fn is_classic(json: &Value) -> bool {
 
 pub(crate) fn convert(json: &Value, report: &mut Report) -> Dashboard {
     let place = "the dashboard";
-    if !list(&json["links"]).is_empty() {
-        report.add(place, "links are left out");
-    }
     let annotations = list(&json["annotations"]["list"]);
     if annotations.iter().any(|a| a.get("builtIn").is_none()) {
         report.add(place, "annotations are left out");
@@ -43,10 +91,14 @@ pub(crate) fn convert(json: &Value, report: &mut Report) -> Dashboard {
         report.add(place, "the delay of now is ignored, so time ranges end now");
     }
 
-    let mut rows = rows(json, report);
-    rows.extend(list(&json["rows"]).iter().map(|old| {
+    let mut file = File::new(json);
+    let mut rows = rows(json, &mut file);
+    let old_rows = list(&json["rows"]).iter();
+    // The others are the saved copies of repeated rows.
+    let old_rows = old_rows.filter(|old| old["repeatRowId"].is_null());
+    rows.extend(old_rows.map(|old| {
         let panels = list(&old["panels"]).iter();
-        let panels = panels.filter_map(|panel| panel::convert(panel, &old["height"], report));
+        let panels = panels.filter_map(|panel| panel::convert(panel, &old["height"], &mut file));
         Row {
             panels: panels.collect(),
             ..heading(old)
@@ -65,12 +117,13 @@ pub(crate) fn convert(json: &Value, report: &mut Report) -> Dashboard {
         description: text(&json["description"]).into(),
         range_seconds,
         variables: variable::convert_all(list(&json["templating"]["list"]), report),
+        notes: Vec::new(),
         rows,
     }
 }
 
 /// A row is a panel. It contains its panels while it is collapsed, and otherwise precedes them.
-fn rows(json: &Value, report: &mut Report) -> Vec<Row> {
+fn rows(json: &Value, file: &mut File) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut row = Row::default();
     for item in in_reading_order(&json["panels"]) {
@@ -81,8 +134,7 @@ fn rows(json: &Value, report: &mut Report) -> Vec<Row> {
             vec![item]
         };
         for panel in panels {
-            row.panels
-                .extend(panel::convert(panel, &Value::Null, report));
+            row.panels.extend(panel::convert(panel, &Value::Null, file));
         }
     }
     rows.push(row);
@@ -142,4 +194,13 @@ fn number(json: &Value) -> Option<f64> {
 fn first<'a>(fields: &[&'a Value]) -> &'a Value {
     let present = fields.iter().copied().find(|field| !field.is_null());
     present.unwrap_or(&Value::Null)
+}
+
+/// Returns an object with the fields of both arguments. Those of `fields` take precedence.
+fn merged(base: &Value, fields: Value) -> Value {
+    let mut all = base.as_object().cloned().unwrap_or_default();
+    if let Value::Object(fields) = fields {
+        all.extend(fields);
+    }
+    all.into()
 }

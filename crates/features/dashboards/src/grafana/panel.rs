@@ -1,504 +1,272 @@
-//! Panels, with the options of both the current types and the older `graph` and `singlestat`.
+//! Converts a panel. The options that decide its values stay in Grafana's form, for the web UI.
 
-use super::{first, ignored, list, number, style, text};
-use crate::model::{COLUMNS, DECIMALS_MAX, HEIGHT_MAX, HEIGHT_MIN, QUERIES_MAX, is_interval};
-use crate::report::Report;
-use crate::{Override, Panel, PanelKind, PanelQuery, Reducer, Threshold};
-use serde_json::Value;
-use std::collections::BTreeMap;
+use super::support::{self, Findings, has, is_set, reducers_in};
+use super::{File, first, legacy, list, merged, number, query, style, text};
+use crate::model::{COLUMNS, HEIGHT_MAX, HEIGHT_MIN, POINTS_MAX};
+use crate::{GrafanaView, Panel, PanelKind};
+use serde_json::{Map, Value, json};
 
 /// The height of a line of the grid.
 const LINE_PIXELS: f64 = 38.0;
-/// Overrides that change neither the values shown nor their meaning.
-const COSMETIC_OVERRIDES: &str = "custom.fillOpacity custom.lineWidth custom.width custom.minWidth \
-    custom.align custom.showPoints custom.pointSize custom.drawStyle custom.axisLabel \
-    custom.gradientMode custom.lineInterpolation custom.spanNulls custom.inspect decimals";
+/// Reducers whose result grows with the number of points.
+const SUMS: &str = "sum total count countAll";
 
-/// Converts a panel, unless nothing of it can be shown. Before version 5, its row had the height.
-pub(super) fn convert(json: &Value, row_height: &Value, report: &mut Report) -> Option<Panel> {
-    // A saved copy of a repeated panel.
+/// Converts a panel, unless it is the saved copy of a repeated one. Before version 5, its row had
+/// the height.
+pub(super) fn convert(json: &Value, row_height: &Value, file: &mut File) -> Option<Panel> {
     if !json["repeatPanelId"].is_null() {
         return None;
     }
-    let mut source = Source {
-        json,
-        defaults: first(&[
-            &json["fieldConfig"]["defaults"],
-            &json["options"]["fieldOptions"]["defaults"],
-        ]),
-        report,
-    };
-    let kind = source.kind()?;
-    let queries = source.queries(kind);
-    if queries.is_empty() {
-        source.note("panels without a Prometheus query are left out");
-        return None;
-    }
+    // Each is used once, so that a small file cannot copy a large panel many times.
+    let shared = file.library.remove(text(&json["libraryPanel"]["uid"]));
+    let shared = shared.map(|model| merged(&model, json!({"gridPos": json["gridPos"]})));
+    let json = shared.as_ref().unwrap_or(json);
 
-    let defaults = source.defaults;
-    let axis = &json["yaxes"][0];
-    let unit_id = text(first(&[
-        &defaults["unit"],
-        &axis["format"],
-        &json["format"],
-    ]));
-    let (unit, scale) = source.unit(unit_id);
-    let dial = Some(&json["gauge"]).filter(|dial| dial["show"] == true);
-    let dial = dial.unwrap_or(&Value::Null);
-    let decimals = number(first(&[&defaults["decimals"], &json["decimals"]]));
     let width = number(&json["gridPos"]["w"]).or(number(&json["span"]).map(|span| span * 2.0));
     let pixels = number(first(&[&json["height"], row_height]));
     let height = number(&json["gridPos"]["h"]).or(pixels.map(|pixels| pixels / LINE_PIXELS));
-
     let mut panel = Panel {
-        title: text(&json["title"]).into(),
+        title: text(first(&[&json["title"], &json["libraryPanel"]["name"]])).into(),
         description: text(&json["description"]).into(),
-        kind,
-        queries,
-        min_interval: source.min_interval(&json["interval"]),
         width: width.map(|width| (width as u32).clamp(1, COLUMNS)),
         height: height.map(|height| (height.round() as u32).clamp(HEIGHT_MIN, HEIGHT_MAX)),
-        unit,
-        scale,
-        decimals: decimals.map(|count| (count as u32).min(DECIMALS_MAX)),
-        min: number(first(&[&defaults["min"], &axis["min"], &dial["minValue"]])),
-        max: number(first(&[&defaults["max"], &axis["max"], &dial["maxValue"]])),
-        value_names: source.value_names(unit_id),
-        overrides: source.overrides(),
         repeat: text(&json["repeat"]).into(),
         ..Panel::default()
     };
-    panel.thresholds = source.thresholds(&panel);
-    if kind == PanelKind::Timeseries {
-        source.set_chart_options(&mut panel);
+
+    let mut findings = Findings::default();
+    let current = legacy::upgrade(json, file.schema, &mut findings);
+    if current["type"] == "text" {
+        panel.text = Some(markdown(&current["options"]));
+    } else if let Some(kind) = kind(&current, json) {
+        panel.kind = kind;
+        read_content(&mut panel, json, &current, file, &mut findings);
+    } else if json["libraryPanel"].is_object() && !is_set(&json["type"]) {
+        findings.refuse("a library panel whose content is not in the file");
     } else {
-        panel.reduce = source.reduce();
+        findings.refuse(&format!("the panel type {:?}", text(&json["type"])));
     }
-    for problem in ignored::options(json, defaults, &panel) {
-        source.note(problem);
+
+    panel.unsupported = findings.unsupported;
+    if panel.unsupported.is_empty() {
+        panel.notes = findings.notes;
+    } else {
+        panel.grafana = None;
     }
     Some(panel)
 }
 
-/// A Grafana panel that is being read.
-struct Source<'a> {
-    json: &'a Value,
-    /// The options that apply to all series.
-    defaults: &'a Value,
-    report: &'a mut Report,
+fn kind(current: &Value, json: &Value) -> Option<PanelKind> {
+    let is_over_time = |query: &Value| query["instant"] != true && query["format"] != "table";
+    let has_only_series =
+        !is_set(&current["transformations"]) && list(&json["targets"]).iter().all(is_over_time);
+    Some(match text(&current["type"]) {
+        "timeseries" => PanelKind::Timeseries,
+        "barchart" if has_only_series => PanelKind::Timeseries,
+        "stat" => PanelKind::Stat,
+        "gauge" => PanelKind::Gauge,
+        "bargauge" | "piechart" | "barchart" => PanelKind::Bars,
+        "table" => PanelKind::Table,
+        "heatmap" | "state-timeline" | "status-history" => PanelKind::Heatmap,
+        _ => return None,
+    })
 }
 
-impl Source<'_> {
-    fn note(&mut self, problem: impl Into<String>) {
-        self.report.add(text(&self.json["title"]), problem);
-    }
-
-    fn kind(&mut self) -> Option<PanelKind> {
-        Some(match text(&self.json["type"]) {
-            "timeseries" | "graph" => PanelKind::Timeseries,
-            "singlestat" if self.json["gauge"]["show"] == true => PanelKind::Gauge,
-            "stat" | "singlestat" => PanelKind::Stat,
-            "gauge" => PanelKind::Gauge,
-            "bargauge" => PanelKind::Bars,
-            "table" | "table-old" => PanelKind::Table,
-            "heatmap" => PanelKind::Heatmap,
-            kind @ ("piechart" | "grafana-piechart-panel" | "barchart") => {
-                self.note(format!("panels of type {kind:?} are drawn as bars"));
-                PanelKind::Bars
-            }
-            kind @ ("state-timeline" | "status-history") => {
-                self.note(format!("panels of type {kind:?} are drawn as heat maps"));
-                PanelKind::Heatmap
-            }
-            _ if self.json["libraryPanel"].is_object() => {
-                self.note("library panels are left out; export the dashboard with their content");
-                return None;
-            }
-            kind => {
-                self.note(format!("panels of type {kind:?} are left out"));
-                return None;
-            }
-        })
-    }
-
-    fn queries(&mut self, kind: PanelKind) -> Vec<PanelQuery> {
-        let json = self.json;
-        let targets = list(&json["targets"]).iter();
-        let targets: Vec<_> = targets.filter(|target| target["hide"] != true).collect();
-        let mut queries = Vec::new();
-        for target in &targets {
-            let datasource = &target["datasource"];
-            if [datasource, &datasource["type"], &datasource["uid"]].contains(&&"__expr__".into()) {
-                self.note("expressions are left out; write them in PromQL");
-                continue;
-            }
-            let source = first(&[&datasource["type"], &json["datasource"]["type"]]);
-            let source = source.as_str().unwrap_or("prometheus");
-            if !source.contains("prometheus") && !source.contains("victoriametrics") {
-                self.note(format!(
-                    "queries of the data source {source:?} are left out"
-                ));
-                continue;
-            }
-            let expr = text(&target["expr"]).trim();
-            if expr.is_empty() {
-                // Before version 33, a data source had only a name.
-                if target.get("expr").is_none() && targets.len() > 1 {
-                    self.note("queries without PromQL are left out");
-                }
-                continue;
-            }
-
-            // Overrides and transformations refer to table columns by these names.
-            let legend = match (kind, text(&target["legendFormat"])) {
-                (PanelKind::Table, _) if targets.len() == 1 => "Value".into(),
-                (PanelKind::Table, _) => format!("Value #{}", text(&target["refId"])),
-                (_, "__auto") => String::new(),
-                (_, legend) => legend.into(),
-            };
-            let is_over_time = matches!(kind, PanelKind::Timeseries | PanelKind::Heatmap);
-            let is_instant = target["instant"] == true && target["range"] != true;
-            if is_instant && is_over_time {
-                self.note("instant queries are evaluated over the whole time range");
-            }
-            for problem in ignored::query_options(target, kind) {
-                self.note(problem);
-            }
-            queries.push(PanelQuery {
-                expr: expr.into(),
-                legend,
-                instant: is_instant && !is_over_time,
-                min_interval: self.min_interval(&target["interval"]),
-            });
-        }
-        if queries.len() > QUERIES_MAX {
-            self.note(format!(
-                "queries after the first {QUERIES_MAX} are left out"
-            ));
-            queries.truncate(QUERIES_MAX);
-        }
-        queries
-    }
-
-    /// Older versions write a minimum as `>10m`.
-    fn min_interval(&mut self, json: &Value) -> String {
-        let written = json
-            .as_number()
-            .map_or(text(json).into(), ToString::to_string);
-        let interval = written.trim().trim_start_matches('>').trim_start();
-        if is_interval(interval) {
-            return interval.into();
-        }
-        self.note(format!(
-            "the minimum interval {interval:?} is not understood"
-        ));
-        String::new()
-    }
-
-    fn unit(&mut self, id: &str) -> (String, Option<f64>) {
-        style::unit(id).unwrap_or_else(|| {
-            self.note(format!("the unit {id:?} is shown as text after the number"));
-            (id.into(), None)
-        })
-    }
-
-    fn reducer(&mut self, name: &str) -> Option<Reducer> {
-        let reducer = style::reducer(name);
-        if reducer.is_none() {
-            self.note(format!("the calculation {name:?} is not available"));
-        }
-        reducer
-    }
-
-    fn reduce(&mut self) -> Reducer {
-        let json = self.json;
-        let options = &json["options"];
-        let name = first(&[
-            &options["reduceOptions"]["calcs"][0],
-            &options["fieldOptions"]["calcs"][0],
-            &json["valueName"],
-        ]);
-        let reducer = name.as_str().and_then(|name| self.reducer(name));
-        let is_old = json["type"] == "singlestat";
-        reducer.unwrap_or(if is_old { Reducer::Mean } else { Reducer::Last })
-    }
-
-    fn set_chart_options(&mut self, panel: &mut Panel) {
-        let json = self.json;
-        let custom = &self.defaults["custom"];
-        let stacking = text(&custom["stacking"]["mode"]);
-        panel.stacked = matches!(stacking, "normal" | "percent") || json["stack"] == true;
-        let is_old_log = number(&json["yaxes"][0]["logBase"]).is_some_and(|base| base > 1.0);
-        if is_old_log || text(&custom["scaleDistribution"]["type"]).contains("log") {
-            self.note("logarithmic axes are drawn as linear ones");
-        }
-
-        let legend = &json["options"]["legend"];
-        let old = &json["legend"];
-        panel.hide_legend = legend["showLegend"] == false
-            || legend["displayMode"] == "hidden"
-            || old["show"] == false;
-        let old_values = ["min", "max", "avg", "current", "total"].into_iter();
-        let old_values = old_values.filter(|name| old["values"] == true && old[name] == true);
-        let names = list(&legend["calcs"]).iter().map(text).chain(old_values);
-        panel.legend_values = names.filter_map(|name| self.reducer(name)).collect();
-    }
-
-    /// Returns the thresholds that Grafana would show. Most panels have unused default ones.
-    fn thresholds(&self, panel: &Panel) -> Vec<Threshold> {
-        let json = self.json;
-        let step = |from: Option<f64>, colour: &str| Threshold {
-            from,
-            colour: style::colour(colour).unwrap_or_else(|| "grey".into()),
-        };
-
-        if let Some(levels) = json["thresholds"].as_str() {
-            let is_coloured = json["colorValue"] == true || json["colorBackground"] == true;
-            if levels.is_empty() || !(is_coloured || panel.kind == PanelKind::Gauge) {
-                return Vec::new();
-            }
-            let levels = levels.split(',').map(|level| number(&level.into()));
-            let levels = std::iter::once(None)
-                .chain(levels)
-                .zip(list(&json["colors"]));
-            return levels
-                .map(|(from, colour)| step(from, text(colour)))
-                .collect();
-        }
-        if json["type"] == "graph" {
-            let lines = list(&json["thresholds"]).iter().map(|line| {
-                let colour = match text(&line["colorMode"]) {
-                    "ok" => "green",
-                    "warning" => "orange",
-                    _ => "red",
-                };
-                step(number(&line["value"]), colour)
-            });
-            return lines.collect();
-        }
-
-        let custom = &self.defaults["custom"];
-        let colours_by_value = matches!(text(&self.defaults["color"]["mode"]), "" | "thresholds");
-        let is_shown = match panel.kind {
-            PanelKind::Timeseries => {
-                !matches!(text(&custom["thresholdsStyle"]["mode"]), "" | "off")
-            }
-            PanelKind::Table => text(&custom["cellOptions"]["type"]).starts_with("color"),
-            _ => colours_by_value && json["options"]["colorMode"] != "none",
-        };
-        if !is_shown {
-            return Vec::new();
-        }
-        let thresholds = &self.defaults["thresholds"];
-        let min = panel.min.unwrap_or(0.0);
-        let max = panel.max.unwrap_or(match panel.unit.as_str() {
-            "ratio" => 1.0 / panel.scale.unwrap_or(1.0),
-            _ => 100.0,
-        });
-        let absolute = |value: f64| match text(&thresholds["mode"]) {
-            "percentage" => min + (max - min) * value / 100.0,
-            _ => value,
-        };
-        let steps = list(&thresholds["steps"]).iter().enumerate();
-        let steps = steps.map(|(index, json)| {
-            // The first step has no lower limit, whatever its value.
-            let from = number(&json["value"]).filter(|_| index > 0).map(absolute);
-            step(from.filter(|from| from.is_finite()), text(&json["color"]))
-        });
-        steps.collect()
-    }
-
-    fn value_names(&mut self, unit_id: &str) -> BTreeMap<String, String> {
-        let mut names = BTreeMap::new();
-        let booleans: &[&str] = match unit_id {
-            "bool" => &["False", "True"],
-            "bool_yes_no" => &["No", "Yes"],
-            "bool_on_off" => &["Off", "On"],
-            _ => &[],
-        };
-        for (value, name) in booleans.iter().enumerate() {
-            names.insert(value.to_string(), name.to_string());
-        }
-
-        let json = self.json;
-        let mappings = list(&self.defaults["mappings"]).iter();
-        for mapping in mappings.chain(list(&json["valueMaps"])) {
-            if let Some(value) = mapping["value"].as_str() {
-                names.insert(value.into(), text(&mapping["text"]).into());
-            } else if mapping["type"] == "value" {
-                for (value, result) in mapping["options"].as_object().into_iter().flatten() {
-                    names.insert(value.clone(), text(&result["text"]).into());
-                }
-            } else if mapping["type"] == "special" {
-                if number(&mapping["options"]["result"]["text"]).is_some() {
-                    self.note(ignored::NUMBER_FOR_MISSING);
-                }
-            } else {
-                self.note("mappings of ranges and patterns to text are left out");
-            }
-        }
-        // A missing value is always shown as missing.
-        if names
-            .get("null")
-            .is_some_and(|name| name.trim().parse::<f64>().is_ok())
-        {
-            self.note(ignored::NUMBER_FOR_MISSING);
-        }
-        names.retain(|value, name| value != "null" && !name.is_empty());
-        names
-    }
-
-    fn overrides(&mut self) -> Vec<Override> {
-        let json = self.json;
-        let mut overrides = Vec::new();
-        for transformation in list(&json["transformations"]) {
-            overrides.extend(self.transformation(transformation));
-        }
-        for (name, colour) in json["aliasColors"].as_object().into_iter().flatten() {
-            overrides.push(Override {
-                colour: style::colour(text(colour)).unwrap_or_default(),
-                ..unchanged(name)
-            });
-        }
-        for old in list(&json["seriesOverrides"])
-            .iter()
-            .chain(list(&json["styles"]))
-        {
-            overrides.push(self.old_override(old));
-        }
-        for rule in list(&json["fieldConfig"]["overrides"]) {
-            overrides.extend(self.field_override(rule));
-        }
-        overrides.retain(|rule| *rule != unchanged(&rule.series));
-        overrides
-    }
-
-    fn transformation(&mut self, json: &Value) -> Vec<Override> {
-        let is_table = text(&self.json["type"]).starts_with("table");
-        match text(&json["id"]) {
-            _ if json["disabled"] == true => Vec::new(),
-            id if json["filter"].is_object() => {
-                self.note(format!("the transformation {id:?} is not applied"));
-                Vec::new()
-            }
-            "joinByField" if json["options"]["mode"] == "inner" => {
-                self.note("an inner join is not applied, so rows without a partner are shown");
-                Vec::new()
-            }
-            // A table always joins its queries by their labels.
-            "merge" | "joinByField" | "seriesToColumns" | "labelsToFields" if is_table => {
-                Vec::new()
-            }
-            "organize" => {
-                let entries =
-                    |field: &str| json["options"][field].as_object().into_iter().flatten();
-                if entries("includeByName").next().is_some() {
-                    self.note("a choice of columns to include is ignored, and all are shown");
-                }
-                let hidden = entries("excludeByName").map(|(name, is_hidden)| Override {
-                    hidden: *is_hidden == true,
-                    ..unchanged(name)
-                });
-                let renamed = entries("renameByName").map(|(name, new)| Override {
-                    rename: text(new).into(),
-                    ..unchanged(name)
-                });
-                hidden.chain(renamed).collect()
-            }
-            id => {
-                self.note(format!("the transformation {id:?} is not applied"));
-                Vec::new()
-            }
-        }
-    }
-
-    /// Reads a series override of a `graph`, or a column style of an old table.
-    fn old_override(&mut self, json: &Value) -> Override {
-        let panel = self.json;
-        let mut rule = unchanged(text(first(&[&json["pattern"], &json["alias"]])));
-        if json["pattern"].is_string() {
-            rule.rename = text(&json["alias"]).into();
-        }
-        rule.colour = style::colour(text(&json["color"])).unwrap_or_default();
-        rule.negative = json["transform"] == "negative-Y";
-        if json["transform"] == "constant" {
-            self.note("series are not replaced by a constant");
-        }
-        if json["nullPointMode"] == "null as zero" {
-            self.note(ignored::NUMBER_FOR_MISSING);
-        }
-        if !list(&json["valueMaps"]).is_empty() || !list(&json["rangeMaps"]).is_empty() {
-            self.note("overrides of \"mappings\" are not applied");
-        }
-        rule.unstacked = json["stack"] == false;
-        rule.dashed = json["dashes"] == true;
-        rule.hidden = json["type"] == "hidden";
-
-        let mut unit = &json["unit"];
-        if json["yaxis"] == 2 {
-            self.note("series on a second axis are drawn on the first");
-            unit = &panel["yaxes"][1]["format"];
-        }
-        // A style for all columns only applies to those that no earlier style matched.
-        if let Some(id) = unit.as_str().filter(|_| json["pattern"] != "/.*/") {
-            self.set_unit(&mut rule, id);
-        }
-        rule
-    }
-
-    fn field_override(&mut self, json: &Value) -> Option<Override> {
-        let pattern = text(&json["matcher"]["options"]);
-        let mut rule = match text(&json["matcher"]["id"]) {
-            "byName" => unchanged(pattern),
-            "byRegexp" if pattern.starts_with('/') => unchanged(pattern),
-            "byRegexp" => unchanged(&format!("/^(?:{pattern})$/")),
-            // Grafana saves clicks on the legend in this form.
-            _ if json["__systemRef"] == "hideSeriesFrom" => return None,
-            id => {
-                self.note(format!("overrides that match {id:?} are not applied"));
-                return None;
-            }
-        };
-
-        for property in list(&json["properties"]) {
-            let value = &property["value"];
-            match text(&property["id"]) {
-                "displayName" => rule.rename = text(value).into(),
-                "color" => {
-                    rule.colour = style::colour(text(&value["fixedColor"])).unwrap_or_default();
-                }
-                "unit" => self.set_unit(&mut rule, text(value)),
-                "custom.transform" if value == "negative-Y" => rule.negative = true,
-                "custom.stacking" => {
-                    let group = &self.defaults["custom"]["stacking"]["group"];
-                    rule.unstacked = value["mode"] == "none" || value["group"] != *group;
-                    if value["mode"] == "percent" {
-                        self.note(ignored::PERCENT_STACKS);
-                    }
-                }
-                "custom.lineStyle" => rule.dashed = value["fill"] != "solid",
-                "custom.hideFrom" => rule.hidden = value["viz"] == true,
-                "custom.hidden" => rule.hidden = *value == true,
-                "custom.axisPlacement" => {
-                    self.note("series on a second axis are drawn on the first");
-                }
-                id if COSMETIC_OVERRIDES.split(' ').any(|known| known == id) => {}
-                id => self.note(format!("overrides of {id:?} are not applied")),
-            }
-        }
-        Some(rule)
-    }
-
-    fn set_unit(&mut self, rule: &mut Override, id: &str) {
-        let (unit, scale) = self.unit(id);
-        rule.unit = Some(unit);
-        rule.scale = scale;
+/// Markdown can contain HTML, which it passes on unchanged unless the lines are indented.
+fn markdown(options: &Value) -> String {
+    let content = text(&options["content"]);
+    match text(&options["mode"]) {
+        "code" | "text" => format!("````\n{content}\n````"),
+        "html" => Vec::from_iter(content.lines().map(str::trim_start)).join("\n"),
+        _ => content.into(),
     }
 }
 
-fn unchanged(series: &str) -> Override {
-    Override {
-        series: series.into(),
-        ..Override::default()
+fn read_content(
+    panel: &mut Panel,
+    json: &Value,
+    current: &Value,
+    file: &File,
+    findings: &mut Findings,
+) {
+    panel.queries = query::convert_all(json, file, findings);
+    if panel.queries.is_empty() && findings.unsupported.is_empty() {
+        findings.refuse("a panel without a PromQL query");
+    }
+    panel.min_interval = query::min_interval(&json["interval"], findings);
+    findings.sift(json, &support::PANEL);
+    if let Some(filter) = &file.filter {
+        findings.refuse(filter);
+    }
+    if json["alert"].is_object() {
+        findings.note("its alert is left out; add it with `peermon alert rule add`");
+    }
+
+    let config = &current["fieldConfig"];
+    let overrides = list(&config["overrides"]).iter();
+    let transformations = list(&current["transformations"]).iter();
+    let transformations = transformations
+        .filter(|one| one["disabled"] != true && matches!(text(&one["topic"]), "" | "series"));
+    let points = number(&json["maxDataPoints"]).filter(|points| *points >= 1.0);
+    let mut view = GrafanaView {
+        kind: text(&current["type"]).into(),
+        options: options(current, findings),
+        defaults: defaults(&config["defaults"], findings),
+        overrides: overrides.filter_map(|one| rule(one, findings)).collect(),
+        transformations: transformations.cloned().collect(),
+        time_from: text(&json["timeFrom"]).trim().into(),
+        time_shift: text(&json["timeShift"]).trim().into(),
+        max_points: points.map(|points| (points as u32).min(POINTS_MAX)),
+    };
+    for transformation in &view.transformations {
+        findings.check_transformation(transformation);
+    }
+    if file.has_own_zone && (view.time_from.contains('/') || view.time_shift.contains('/')) {
+        findings.refuse("a range of whole days in the dashboard's own time zone");
+    }
+
+    check_sums(panel, &mut view, findings);
+    move_scale(panel, &mut view);
+    panel.grafana = Some(view);
+}
+
+fn options(current: &Value, findings: &mut Findings) -> Map<String, Value> {
+    let all = &current["options"];
+    let mut options = findings.sift(all, &support::VIEW);
+    findings.sift(&all["reduceOptions"], &support::REDUCTION);
+    findings.check_reducers(&all["reduceOptions"]["calcs"]);
+    findings.check_reducers(&all["legend"]["calcs"]);
+    findings.check_reducers(&all["footer"]["reducer"]);
+    let modes = "auto value value_and_name name none";
+    findings.require("text mode", &all["textMode"], modes);
+
+    match text(&current["type"]) {
+        "heatmap" if all["calculate"] == true => {
+            findings.refuse("a heat map that calculates its buckets");
+        }
+        "barchart" if all["stacking"] == "percent" => {
+            findings.refuse("a bar chart that is stacked to 100 %");
+        }
+        _ => {}
+    }
+    options.retain(|_, value| is_set(value) || value.is_object());
+    options
+}
+
+fn defaults(json: &Value, findings: &mut Findings) -> Map<String, Value> {
+    let mut custom = findings.sift(&json["custom"], &support::CUSTOM);
+    let mut defaults = findings.sift(json, &support::FIELD);
+    defaults.remove("custom");
+    for options in [&mut defaults, &mut custom] {
+        for (name, value) in options.iter_mut() {
+            *value = field_option(name, value, findings);
+        }
+        options.retain(|_, value| is_set(value));
+    }
+    if !custom.is_empty() {
+        defaults.insert("custom".into(), custom.into());
+    }
+    defaults
+}
+
+/// Returns an override with the properties that are applied, if there are any.
+fn rule(json: &Value, findings: &mut Findings) -> Option<Value> {
+    // Grafana saves clicks on the legend in this form.
+    if json["__systemRef"] == "hideSeriesFrom" {
+        return None;
+    }
+    let mut properties = Vec::new();
+    for property in list(&json["properties"]) {
+        let (id, value) = (text(&property["id"]), &property["value"]);
+        let (name, options) = match id.strip_prefix("custom.") {
+            Some(path) => (path.split('.').next().unwrap_or(path), &support::CUSTOM),
+            None => (id, &support::FIELD),
+        };
+        if findings.is_applied(name, value, options) {
+            properties.push(json!({"id": id, "value": field_option(name, value, findings)}));
+        }
+    }
+    if properties.is_empty() {
+        return None;
+    }
+    findings.check_matcher(&json["matcher"]);
+    Some(json!({"matcher": json["matcher"], "properties": properties}))
+}
+
+/// Returns the current form of a field's option.
+fn field_option(name: &str, value: &Value, findings: &mut Findings) -> Value {
+    let value = match name {
+        "min" | "max" | "decimals" | "axisSoftMin" | "axisSoftMax" => json!(number(value)),
+        "mappings" if value.is_array() => style::mappings(value),
+        "thresholds" if value.is_array() => json!({"steps": value}),
+        _ => value.clone(),
+    };
+    findings.check_field_option(name, &value);
+    value
+}
+
+/// A sum of points depends on their number, which Grafana takes from the width of the panel. It
+/// means something only if the panel fixes the step, or the queries follow it.
+fn check_sums(panel: &Panel, view: &mut GrafanaView, findings: &mut Findings) {
+    let is_sum = |name: &Value| has(SUMS, text(name));
+    let reduces_time = |one: &&Value| match text(&one["id"]) {
+        "reduce" => true,
+        "groupBy" => one["options"]["fields"]["Time"]["operation"] != "groupby",
+        _ => false,
+    };
+    let options = Value::from(view.options.clone());
+    let is_single = matches!(
+        panel.kind,
+        PanelKind::Stat | PanelKind::Gauge | PanelKind::Bars
+    );
+    let reduction = &options["reduceOptions"];
+    let sums_values = match view.transformations.iter().find(reduces_time) {
+        Some(one) => reducers_in(&one["options"]).into_iter().any(is_sum),
+        None => {
+            is_single && reduction["values"] != true && list(&reduction["calcs"]).iter().any(is_sum)
+        }
+    };
+    let legend = list(&options["legend"]["calcs"]);
+    let sums_legend = panel.kind == PanelKind::Timeseries && legend.iter().any(is_sum);
+    if !(sums_values || sums_legend) || view.max_points.is_some() {
+        return;
+    }
+
+    let is_defined = panel.queries.iter().all(|query| {
+        let has_step = !query.min_interval.is_empty() || !panel.min_interval.is_empty();
+        query.instant || has_step || query.expr.contains("__interval")
+    });
+    if is_defined {
+        // As many as a wide panel has, so that the minimum interval is the step.
+        view.max_points = Some(POINTS_MAX);
+    } else if sums_values {
+        findings.refuse("a sum of points whose number depends on the panel's width");
+    } else {
+        let calcs = Vec::from_iter(legend.iter().filter(|name| !is_sum(name)));
+        let legend = merged(&options["legend"], json!({"calcs": calcs}));
+        view.options.insert("legend".into(), legend);
+        findings.note("the legend has no total, which would depend on the panel's width");
+    }
+}
+
+/// Moves the limits, and the thresholds that are shown, to the fields that the editor changes.
+fn move_scale(panel: &mut Panel, view: &mut GrafanaView) {
+    panel.min = view.defaults.remove("min").as_ref().and_then(number);
+    panel.max = view.defaults.remove("max").as_ref().and_then(number);
+
+    let defaults = Value::from(view.defaults.clone());
+    let is_shown = match panel.kind {
+        PanelKind::Timeseries => !matches!(
+            text(&defaults["custom"]["thresholdsStyle"]["mode"]),
+            "" | "off"
+        ),
+        PanelKind::Table | PanelKind::Heatmap => false,
+        PanelKind::Stat | PanelKind::Gauge | PanelKind::Bars => {
+            matches!(text(&defaults["color"]["mode"]), "" | "thresholds")
+        }
+    };
+    if is_shown && defaults["thresholds"]["mode"] != "percentage" {
+        panel.thresholds = style::thresholds(&defaults["thresholds"]);
+        view.defaults.remove("thresholds");
     }
 }

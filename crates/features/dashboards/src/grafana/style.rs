@@ -1,85 +1,57 @@
-//! Units, colours and reducers.
+//! Colours, thresholds and value mappings.
 
-use crate::Reducer;
+use super::{list, number, text};
+use crate::Threshold;
 use crate::model::{COLOURS, is_colour};
+use serde_json::{Value, json};
 
-const KIB: f64 = 1024.0;
+/// Converts Grafana's absolute thresholds.
+pub(super) fn thresholds(json: &Value) -> Vec<Threshold> {
+    let steps = list(&json["steps"]).iter().enumerate();
+    let steps = steps.map(|(index, step)| Threshold {
+        // The first step has no lower limit, whatever its value.
+        from: number(&step["value"]).filter(|_| index > 0),
+        colour: colour(text(&step["color"])).unwrap_or_else(|| "grey".into()),
+    });
+    steps.collect()
+}
 
-/// Grafana's IDs, our unit, and the factor from theirs to ours.
-const UNITS: &[(&str, &str, f64)] = &[
-    (
-        "none short locale string sishort bool bool_yes_no bool_on_off",
-        "none",
-        1.0,
-    ),
-    ("percent humidity", "ratio", 0.01),
-    ("percentunit", "ratio", 1.0),
-    ("bytes decbytes", "bytes", 1.0),
-    ("kbytes", "bytes", KIB),
-    ("mbytes", "bytes", KIB * KIB),
-    ("gbytes", "bytes", KIB * KIB * KIB),
-    ("tbytes", "bytes", KIB * KIB * KIB * KIB),
-    ("deckbytes", "bytes", 1e3),
-    ("decmbytes", "bytes", 1e6),
-    ("decgbytes", "bytes", 1e9),
-    ("dectbytes", "bytes", 1e12),
-    ("bits decbits", "bits", 1.0),
-    ("Bps binBps", "bytes/s", 1.0),
-    ("KBs", "bytes/s", 1e3),
-    ("MBs", "bytes/s", 1e6),
-    ("GBs", "bytes/s", 1e9),
-    ("KiBs", "bytes/s", KIB),
-    ("MiBs", "bytes/s", KIB * KIB),
-    ("bps binbps", "bits/s", 1.0),
-    ("Kbits", "bits/s", 1e3),
-    ("Mbits", "bits/s", 1e6),
-    ("Gbits", "bits/s", 1e9),
-    ("ns", "seconds", 1e-9),
-    ("µs us", "seconds", 1e-6),
-    ("ms dtdurationms clockms", "seconds", 1e-3),
-    ("s dtdurations dthms dtdhms clocks", "seconds", 1.0),
-    ("m", "seconds", 60.0),
-    ("h", "seconds", 3600.0),
-    ("d", "seconds", 86_400.0),
-    (
-        "dateTimeAsIso dateTimeAsUS dateTimeAsLocal dateTimeAsSystem dateTimeFromNow",
-        "timestamp",
-        1e-3,
-    ),
-    ("cps ops eps mps rps wps", "1/s", 1.0),
-    ("iops", "IO/s", 1.0),
-    ("pps", "packets/s", 1.0),
-    ("reqps", "requests/s", 1.0),
-    ("cpm opm rpm wpm reqpm", "/min", 1.0),
-    ("hertz rothz", "hertz", 1.0),
-    ("rotrpm", "rpm", 1.0),
-    ("celsius", "celsius", 1.0),
-    ("fahrenheit", "°F", 1.0),
-    ("mwatt", "watts", 1e-3),
-    ("watt", "watts", 1.0),
-    ("kwatt", "watts", 1e3),
-    ("watth", "Wh", 1.0),
-    ("kwatth", "kWh", 1.0),
-    ("joule", "J", 1.0),
-    ("volt", "V", 1.0),
-    ("amp", "A", 1.0),
-];
-
-/// Returns our unit and scale for a unit that we know, or that is only a suffix.
-pub(super) fn unit(id: &str) -> Option<(String, Option<f64>)> {
-    let suffix = id.strip_prefix("suffix:").or(id.strip_prefix("count:"));
-    if let Some(suffix) = suffix {
-        return Some((suffix.trim().into(), None));
-    }
-    // Grafana does not derive a unit from the query.
-    let id = if id.is_empty() { "none" } else { id };
-    let mut units = UNITS.iter();
-    let (_, unit, scale) = units.find(|(ids, ..)| ids.split(' ').any(|known| known == id))?;
-    Some((unit.to_string(), Some(*scale).filter(|scale| *scale != 1.0)))
+/// Rewrites the value mappings of versions before 8. Current ones stay as they are.
+pub(super) fn mappings(json: &Value) -> Value {
+    let upgrade = |old: &Value| {
+        if old["options"].is_object() {
+            return Some(old.clone());
+        }
+        let result = json!({"text": old["text"]});
+        let is_range = old["type"] == 2 || (old["type"] != 1 && old.get("from").is_some());
+        let keys: &[&str] = if is_range {
+            &["from", "to"]
+        } else {
+            &["value"]
+        };
+        if keys.iter().any(|key| old[key] == "null") {
+            return Some(
+                json!({"type": "special", "options": {"match": "null", "result": result}}),
+            );
+        }
+        if is_range {
+            let (from, to) = (number(&old["from"]), number(&old["to"]));
+            let options = json!({"from": from, "to": to, "result": result});
+            return from
+                .or(to)
+                .map(|_| json!({"type": "range", "options": options}));
+        }
+        let value = match number(&old["value"]) {
+            Some(value) => value.to_string(),
+            None => old["value"].as_str().filter(|v| !v.is_empty())?.into(),
+        };
+        Some(json!({"type": "value", "options": {value: result}}))
+    };
+    list(json).iter().filter_map(upgrade).collect()
 }
 
 /// Converts a name such as `dark-red`, `#rgb`, `#rrggbb` or `rgba(…)`. Transparency is dropped.
-pub(super) fn colour(text: &str) -> Option<String> {
+fn colour(text: &str) -> Option<String> {
     let hue = text.rsplit('-').next().unwrap_or_default();
     let colour = if COLOURS.contains(&hue) {
         hue.to_string()
@@ -94,16 +66,4 @@ pub(super) fn colour(text: &str) -> Option<String> {
         format!("#{:02x}{:02x}{:02x}", next()?, next()?, next()?)
     };
     is_colour(&colour).then_some(colour)
-}
-
-pub(super) fn reducer(name: &str) -> Option<Reducer> {
-    Some(match name {
-        "last" | "lastNotNull" | "current" => Reducer::Last,
-        "first" | "firstNotNull" => Reducer::First,
-        "min" => Reducer::Min,
-        "max" => Reducer::Max,
-        "mean" | "avg" => Reducer::Mean,
-        "sum" | "total" => Reducer::Sum,
-        _ => return None,
-    })
 }

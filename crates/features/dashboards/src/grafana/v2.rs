@@ -2,7 +2,7 @@
 //!
 //! In `v2alpha1`, the `kind` of a query or visualisation names its plugin. Later, the `group` does.
 
-use super::{first, list, number, panel, text};
+use super::{File, first, list, merged, number, panel, text};
 use crate::model::{COLUMNS, TITLE_CHARS_MAX};
 use crate::report::Report;
 use crate::{Dashboard, Row};
@@ -17,10 +17,17 @@ pub(crate) fn is_v2(json: &Value) -> bool {
 }
 
 pub(crate) fn convert(spec: &Value, report: &mut Report) -> Dashboard {
+    let variables = Vec::from_iter(list(&spec["variables"]).iter().map(variable));
+    let file = File::new(&json!({
+        "schemaVersion": u64::MAX,
+        "timezone": spec["timeSettings"]["timezone"],
+        "templating": {"list": variables},
+    }));
     let mut reader = Reader {
         elements: &spec["elements"],
         placed: BTreeSet::new(),
-        variables: list(&spec["variables"]).iter().map(variable).collect(),
+        variables,
+        file,
         rows: Vec::new(),
         report,
     };
@@ -38,7 +45,6 @@ pub(crate) fn convert(spec: &Value, report: &mut Report) -> Dashboard {
     let classic = json!({
         "title": spec["title"],
         "description": spec["description"],
-        "links": spec["links"],
         "annotations": {"list": Vec::from_iter(annotations)},
         "time": time.get("from").map(|from| json!({"from": from, "to": time["to"]})),
         "timepicker": {"nowDelay": time["nowDelay"]},
@@ -57,6 +63,7 @@ struct Reader<'a> {
     placed: BTreeSet<&'a str>,
     /// The variables of the dashboard and of its rows and tabs, in the classic model.
     variables: Vec<Value>,
+    file: File,
     rows: Vec<Row>,
     report: &'a mut Report,
 }
@@ -88,8 +95,17 @@ impl<'a> Reader<'a> {
     fn section(&mut self, spec: &Value, outer: &Row) -> Row {
         let own = text(&spec["title"]);
         self.note_condition(spec, own);
-        self.variables
-            .extend(list(&spec["variables"]).iter().map(variable));
+        for own in list(&spec["variables"]).iter().map(variable) {
+            // The dashboard has one set of variables, so the later panels could get another value.
+            let is_taken = self
+                .variables
+                .iter()
+                .any(|other| other["name"] == own["name"] && *other != own);
+            let clash = is_taken.then(|| format!("a second variable named {}", own["name"]));
+            let filter = super::variable::filter(&own).or(clash);
+            self.file.filter = self.file.filter.take().or(filter);
+            self.variables.push(own);
+        }
 
         let repeat = text(&spec["repeat"]["value"]);
         if !repeat.is_empty() && !outer.repeat.is_empty() {
@@ -178,7 +194,7 @@ impl<'a> Reader<'a> {
         classic["gridPos"] = size;
         classic["repeat"] = item["repeat"]["value"].clone();
         row.panels
-            .extend(panel::convert(&classic, pixels, self.report));
+            .extend(panel::convert(&classic, pixels, &mut self.file));
     }
 
     fn note_condition(&mut self, spec: &Value, place: &str) {
@@ -199,7 +215,6 @@ fn classic_panel(spec: &Value) -> Value {
     let fields = json!({
         "title": spec["title"],
         "description": spec["description"],
-        "links": spec["links"],
         "libraryPanel": spec["libraryPanel"],
         "type": plugin(view),
         "options": view["spec"]["options"],
@@ -261,13 +276,4 @@ fn variable(json: &Value) -> Value {
 
 fn plugin(json: &Value) -> &Value {
     first(&[&json["group"], &json["kind"]])
-}
-
-/// Returns an object with the fields of both arguments. Those of `fields` take precedence.
-fn merged(base: &Value, fields: Value) -> Value {
-    let mut all = base.as_object().cloned().unwrap_or_default();
-    if let Value::Object(fields) = fields {
-        all.extend(fields);
-    }
-    all.into()
 }

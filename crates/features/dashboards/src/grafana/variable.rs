@@ -1,9 +1,10 @@
 //! Template variables.
 
-use super::{first, list, text};
-use crate::Variable;
+use super::support::is_set;
+use super::{first, list, number, text};
 use crate::model::is_variable_name;
 use crate::report::Report;
+use crate::{Variable, VariableOrder};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -21,6 +22,18 @@ pub(super) fn convert_all(list: &[Value], report: &mut Report) -> Vec<Variable> 
         }
     }
     variables
+}
+
+/// Describes a variable that Grafana adds to every query, if it has a value.
+pub(super) fn filter(json: &Value) -> Option<String> {
+    let name = text(&json["name"]);
+    match text(&json["type"]) {
+        "adhoc" if is_set(&json["filters"]) || is_set(&json["baseFilters"]) => {
+            Some(format!("the ad hoc filter ${name}"))
+        }
+        "groupby" if is_set(&json["current"]["value"]) => Some(format!("grouping by ${name}")),
+        _ => None,
+    }
 }
 
 fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
@@ -41,12 +54,26 @@ fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
     match text(&json["type"]) {
         // There is one data source.
         "datasource" => return None,
+        // These are no menus, and apply to the panels.
+        "adhoc" | "groupby" => return None,
         "query" => {
             variable.regex = text(&json["regex"]).into();
+            variable.order = match &json["sort"] {
+                sort if matches!(sort.as_u64(), Some(2 | 4 | 6 | 8))
+                    || text(sort).ends_with("Desc") =>
+                {
+                    VariableOrder::Descending
+                }
+                sort if matches!(sort.as_u64(), Some(1..)) || text(sort).ends_with("Asc") => {
+                    VariableOrder::Ascending
+                }
+                _ => VariableOrder::Unsorted,
+            };
             if !list(&json["staticOptions"]).is_empty() {
                 report.add(place, "the static options of a query variable are left out");
             }
             if set_source(&mut variable, query).is_none() {
+                variable.hidden = false;
                 report.add(
                     place,
                     "the variable's query is not supported; type its value",
@@ -62,33 +89,15 @@ fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
             let options = list(&json["options"]).iter();
             variable.values = options.flat_map(|one| selection(&one["value"])).collect();
         }
-        "adhoc" => {
-            report.add(
-                place,
-                "ad hoc filters are not applied; add them to the queries",
-            );
-            return None;
-        }
-        "groupby" => {
-            report.add(
-                place,
-                "group by variables are not applied; add `by` to the queries",
-            );
-            return None;
-        }
         "custom" | "interval" => {
-            let options = query.split(',').map(|option| {
-                let value = option.rsplit_once(" : ").map_or(option, |(_, value)| value);
-                value.trim().to_string()
-            });
-            variable.values = options.filter(|value| !value.is_empty()).collect();
             if json["auto"] == true {
-                variable.values.insert(0, "$__rate_interval".into());
-                report.add(
-                    place,
-                    "an automatic interval is $__rate_interval, whatever its step count and minimum",
-                );
+                let count = number(&json["auto_count"]).unwrap_or(30.0);
+                let shortest = json["auto_min"].as_str().unwrap_or("10s");
+                let value = format!("${{__auto:{count}:{shortest}}}");
+                variable.value_names.insert(value.clone(), "auto".into());
+                variable.values.push(value);
             }
+            add_options(&mut variable, query);
         }
         kind @ ("constant" | "textbox") => {
             variable.hidden |= kind == "constant";
@@ -111,6 +120,21 @@ fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
         return None;
     }
     Some(variable)
+}
+
+/// Reads options such as `a, Name : b`, in which `\,` is a comma.
+fn add_options(variable: &mut Variable, query: &str) {
+    for option in query.replace("\\,", "\0").split(',') {
+        let option = option.replace('\0', ",");
+        let (name, value) = option.rsplit_once(" : ").unwrap_or(("", &option));
+        let (name, value) = (name.trim(), value.trim());
+        if !name.is_empty() {
+            variable.value_names.insert(value.into(), name.into());
+        }
+        if !value.is_empty() {
+            variable.values.push(value.into());
+        }
+    }
 }
 
 fn selection(current: &Value) -> Vec<String> {
