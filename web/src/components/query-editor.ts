@@ -3,6 +3,7 @@
 import {
   acceptCompletion,
   autocompletion,
+  CompletionContext,
   closeBrackets,
   closeCompletion,
   completionKeymap,
@@ -11,13 +12,16 @@ import {
 } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap, insertNewline } from "@codemirror/commands";
 import { bracketMatching, HighlightStyle, syntaxHighlighting } from "@codemirror/language";
+import { EditorState } from "@codemirror/state";
 import { EditorView, keymap, placeholder } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
 import {
   type CompleteStrategy,
+  LanguageType,
   newCompleteStrategy,
   type PrometheusClient,
   PromQLExtension,
+  promQLLanguage,
 } from "@prometheus-io/codemirror-promql";
 import { daemonTime } from "../api/client";
 import { query } from "../api/endpoints";
@@ -123,9 +127,28 @@ function typeOverSelection(event: InputEvent, view: EditorView): boolean {
 
 /** Extends the library's completion to names with dots, which its grammar splits. */
 function completion(remote: PrometheusClient): CompleteStrategy {
-  const library = newCompleteStrategy({ remote, maxMetricsMetadata: VALUES_MAX });
+  const strategy = (remote: PrometheusClient) =>
+    newCompleteStrategy({ remote, maxMetricsMetadata: VALUES_MAX });
+  const library = strategy(remote);
   return {
     async promQL(context) {
+      // The library finds the labels of a name that has underscores in place of the dots.
+      const selector = context.matchBefore(/\b[a-z_]\w*(\.\w+)+\s*\{[^}]*/i);
+      if (selector) {
+        const metric = /^[\w.]+/.exec(selector.text)![0];
+        const { from } = selector;
+        const changes = { from, to: from + metric.length, insert: metric.replaceAll(".", "_") };
+        const state = EditorState.create({
+          doc: context.state.update({ changes }).newDoc,
+          extensions: promQLLanguage(LanguageType.PromQL),
+        });
+        return strategy({
+          ...remote,
+          labelNames: () => remote.labelNames(metric),
+          labelValues: (label) => remote.labelValues(label, metric),
+        }).promQL(new CompletionContext(state, context.pos, context.explicit));
+      }
+
       const name = context.matchBefore(/\b[a-z_]\w*\.[\w.]*/i);
       if (!name || context.matchBefore(/\{[^}]*/)) return library.promQL(context);
       const options = Object.entries(await remote.metricMetadata()).map(([label, [about]]) => ({

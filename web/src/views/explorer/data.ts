@@ -2,10 +2,7 @@
 
 import type { History, Series } from "../../components/history/api";
 import type { Frame, Line, Values } from "../../components/panels/types";
-import { csvField } from "../../csv";
-import { download } from "../../dom";
 import { labelText, shortName } from "../../series";
-import { toNumber } from "../../units";
 
 /** With more series than this, the minima and maxima around each would hide the lines. */
 const BANDS_MAX = 8;
@@ -60,36 +57,7 @@ export function toFrame(history: History, series: Series[]): Frame {
   return { times, lines };
 }
 
-/** The mean is that of the finite values. */
-export function statistics({ points, bands }: Series) {
-  const values = points.map(([, value]) => toNumber(value));
-  const finite = values.filter(Number.isFinite);
-  const limits = (bands?.flat() ?? []).map(toNumber).filter(Number.isFinite);
-  const extremes = [...values.filter((value) => !Number.isNaN(value)), ...limits];
-  return {
-    min: extremes.length ? Math.min(...extremes) : NaN,
-    mean: finite.reduce((sum, value) => sum + value, 0) / finite.length,
-    max: extremes.length ? Math.max(...extremes) : NaN,
-    last: values[values.length - 1] ?? NaN,
-  };
-}
-
-/** Orders statistics by descending mean. Those without one come last. */
-export function highestFirst(a: { mean: number }, b: { mean: number }): number {
-  const rank = (mean: number) => (Number.isNaN(mean) ? -Number.MAX_VALUE : mean);
-  return rank(b.mean) - rank(a.mean);
-}
-
 export function groupByUnit(series: Series[]): [string, Series[]][] {
   const units = new Set(series.map(({ unit }) => unit));
   return [...units].map((unit) => [unit, series.filter((one) => one.unit === unit)]);
-}
-
-/** Saves series with the same columns as `peermon history --csv`. */
-export function downloadCsv(series: Series[]): void {
-  const rows = series.flatMap(({ node, metric, labels, points }) => {
-    const name = [node, metric, JSON.stringify(labels)].map(csvField).join(",");
-    return points.map(([time, value]) => `${time},${name},${value}\n`);
-  });
-  download("peermon-history.csv", `time,node,metric,labels,value\n${rows.join("")}`);
 }

@@ -14,22 +14,27 @@ import {
   useHistory,
 } from "../../components/history/api";
 import { EventList, NodesField, Notices, RangePicker } from "../../components/history/parts";
-import { PANEL_TYPES, type Panel, PanelBox } from "../../components/panels";
+import { LivePanel, PANEL_TYPES, type Panel, PanelBox, PanelGroup } from "../../components/panels";
 import { rate } from "../../components/panels/common";
 import { dataStart, fittedSeconds } from "../../components/panels/lines";
+import { isOverTime } from "../../components/panels/load";
 import { Markers } from "../../components/panels/markers";
 import type { PanelType } from "../../components/panels/types";
 import { route } from "../../dom";
 import * as u from "../../units";
 import { AddToDashboard } from "./add";
-import { downloadCsv, groupByUnit, highestFirst, labeller, statistics, toFrame } from "./data";
+import { groupByUnit, labeller, toFrame } from "./data";
+import { downloadCsv } from "./export";
 import { Histogram } from "./histogram";
 import { QueryField } from "./query-field";
+import { highestFirst, isRate, statistics } from "./statistics";
 
 const ROWS_MAX = 100;
 /** With more series than there are colours, the default is a heat map. */
 const COLOURED_LINES_MAX = 12;
-const CHART_HEIGHT = 10;
+const SIZE = { width: 24, height: 10 };
+/** A series that existed for a smaller part of the period is marked. */
+const WHOLE_SHARE_MIN = 0.95;
 
 export function Explorer() {
   const { query } = route.value;
@@ -78,6 +83,13 @@ export function Explorer() {
       </section>
       <Notices data={data} error={error} />
       {data && mayAdminister.value && <AddToDashboard key={`${metric} ${nodes}`} panel={panel} />}
+      {data && !isOverTime(panel) && (
+        <PanelGroup>
+          <div class="panel-grid">
+            <LivePanel panel={{ ...panel, ...SIZE }} scope={{ range, bindings: new Map() }} />
+          </div>
+        </PanelGroup>
+      )}
       <Markers.Provider value={events}>
         {data &&
           groupByUnit(series).map(([unit, series]) => (
@@ -146,29 +158,47 @@ function Comparison(props: {
 }) {
   const { history, series, from } = props;
   const frame = useMemo(() => toFrame({ ...history, from }, series), [history, from]);
+  const areRates = isRate(props.panel.title, series);
   const rows = useMemo(() => {
     const label = labeller(series);
-    const rows = series.map((one) => ({ name: label(one), ...statistics(one) }));
+    const rows = statistics(history, series, areRates).map((row, index) => ({
+      ...row,
+      name: label(series[index]!),
+    }));
     return series.length > COLOURED_LINES_MAX ? rows.sort(highestFirst).slice(0, ROWS_MAX) : rows;
   }, [history]);
-  const panel = { ...props.panel, width: 24, height: CHART_HEIGHT };
+  const panel = { ...props.panel, ...SIZE };
+  const isPartial = rows.some(({ share }) => share < WHOLE_SHARE_MIN);
+  const text = (value: number) => u.optional(value, (known) => u.inUnit(known, series[0]!.unit));
 
   return (
     <>
-      <div class="panel-grid">
-        <PanelBox panel={panel} loaded={{ frame, warnings: [] }} />
-      </div>
+      {isOverTime(panel) && (
+        <div class="panel-grid">
+          <PanelBox panel={panel} loaded={{ frame, warnings: [] }} />
+        </div>
+      )}
       <div class="columns-2">
         <section class="panel explorer-table" aria-label="Statistics">
           <DataTable
-            columns={[wrapped("Series"), ...["Min", "Mean", "Max", "Last"].map(numeric)]}
-            rows={rows.map(({ name, min, mean, max, last }) => [
+            columns={[
+              wrapped("Series"),
+              ...["Min", "Mean", "Max", "Last", ...(isPartial ? ["Existed"] : [])].map(numeric),
+            ]}
+            rows={rows.map(({ name, min, mean, max, last, share }) => [
               name,
-              ...[min, mean, max, last].map((value) =>
-                u.optional(value, (known) => u.inUnit(known, series[0]!.unit)),
-              ),
+              ...[min, mean, max].map(text),
+              last === null ? <span class="dim">ended</span> : text(last),
+              ...(isPartial ? [u.percent(share)] : []),
             ])}
           />
+          {isPartial && (
+            <p class="dim">
+              {areRates
+                ? "Mean counts the time in which a series did not exist as zero."
+                : "Mean covers only the time in which a series existed."}
+            </p>
+          )}
           {series.length > ROWS_MAX && (
             <p class="dim">The CSV export has all {series.length} series.</p>
           )}
