@@ -5,6 +5,7 @@ import { useQuery } from "../../api/endpoints";
 import { cost } from "../../cluster/live";
 import { Status } from "../../components";
 import { DataTable, numeric, wrapped } from "../../components/data-table";
+import { matchesFilter } from "../../components/filter";
 import * as u from "../../units";
 
 const POLL_INTERVAL_MS = 1_000;
@@ -12,13 +13,13 @@ const POLL_INTERVAL_MS = 1_000;
 const LOOPBACK = /^(localhost|127\..*|\[::1\])$/;
 
 export function Daemon() {
-  const { data: status, error } = useQuery("status", {}, POLL_INTERVAL_MS);
+  const { data: status, ...progress } = useQuery("status", {}, POLL_INTERVAL_MS);
   const [text, setText] = useState("");
   const [showZeros, setShowZeros] = useState(false);
-  if (!status) return <Status loading error={error} />;
+  if (!status) return <Status {...progress} />;
 
   const counters = Object.entries(status.counters).filter(
-    ([name, n]) => (showZeros || n > 0) && name.includes(text.trim()),
+    ([name, n]) => (showZeros || n > 0) && matchesFilter(text, [name]),
   );
   const failing = status.collectors.filter((c) => c.failure);
   const total = status.collectors.reduce((sum, c) => sum + c.seconds, 0);
@@ -28,6 +29,7 @@ export function Daemon() {
       <h1>
         peermon {status.version} {status.name && `on ${status.name}`}
       </h1>
+      <Status {...progress} />
       {Object.keys(status.problems ?? {}).length > 0 && (
         <section class="panel daemon-problems" aria-label="Problems">
           <h2>Problems</h2>

@@ -9,11 +9,11 @@ import * as u from "../../units";
 const POLL_INTERVAL_MS = 10_000;
 
 export function HistoryCopies({ node }: { node: Node }) {
-  const { data, error } = useQuery("history/copies", { node: node.view.id }, POLL_INTERVAL_MS);
+  const { data, ...status } = useQuery("history/copies", { node: node.view.id }, POLL_INTERVAL_MS);
   return (
     <section class="panel" aria-label="History">
       <h2>History</h2>
-      {!data && <Status loading error={error} />}
+      <Status {...status} />
       {data?.length === 0 && <p class="dim">No running node has history of this node.</p>}
       {data?.map((log) => (
         <Copies key={log.id} log={log} isFormer={log.id !== node.view.id} />
@@ -25,7 +25,8 @@ export function HistoryCopies({ node }: { node: Node }) {
 
 function Sizing({ id }: { id: string }) {
   const { data, error } = useQuery("history/sizing", { node: id }, POLL_INTERVAL_MS);
-  if (!data) return error ? <p class="dim">No estimate of its needs is available.</p> : null;
+  if (error) return <p class="dim">No estimate of its needs is available.</p>;
+  if (!data) return null;
   return (
     <dl class="pairs sizing">
       <dt>Capacity</dt>
