@@ -185,6 +185,7 @@ async function importHostileFile(page) {
   await page.getByLabel("A JSON file").setInputFiles(upload);
   await page.getByRole("button", { name: "Save" }).click();
   await page.locator(".chart-text").waitFor();
+  await page.setViewportSize({ width: 1440, height: 1600 });
   await page.locator("[data-state=drawn]").nth(5).waitFor();
   assert.equal(await page.locator("main :is(img, script, iframe, a, [style*=url])").count(), 0);
 }

@@ -154,6 +154,7 @@ export function PanelBox(props: {
       class={`chart chart-${type}${isSmall ? " chart-small" : ""}`}
       style={{ "--width": width, "--height": height }}
       data-state={state}
+      data-stale={props.loaded.isStale}
       aria-busy={state === "loading"}
       hidden={props.hidden}
       aria-label={panel.title}

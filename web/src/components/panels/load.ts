@@ -17,6 +17,7 @@ import {
   expandText,
   type Period,
   roundStep,
+  timeBindings,
   timesOf,
   withMinInterval,
 } from "./variables";
@@ -39,6 +40,8 @@ export interface Loaded {
   warnings: string[];
   /** Whether the frame answers an earlier question. */
   isOutdated?: boolean;
+  /** Whether the frame could not be renewed. */
+  isStale?: boolean;
   /** Describes the panel's own time range. */
   rangeLabel?: string;
   /** The last values of an imported panel that has none at present. */
@@ -136,7 +139,7 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
       } catch (e) {
         if (signal.aborted) return undefined;
         const error = errorMessage(e);
-        if (shown) setState({ ...shown, warnings: [`Not up to date: ${error}`] });
+        if (shown) setState({ ...shown, isStale: true, warnings: [`Not up to date: ${error}`] });
         else setState({ subject, key, error, warnings: [] });
         if (e instanceof ApiError && e.status === 400) return undefined;
         return isWide ? REFRESH_MAX_MS : pause(REFRESH_MIN_MS, started);
@@ -194,11 +197,12 @@ async function loadImported(panel: Panel, scope: Scope, shared: Period, signal: 
   if (points) period.step = Math.max(GRAFANA_STEP_MIN_SECONDS, roundStep((to - from) / points));
 
   const isPresent = grafana.showsPresent(panel);
-  const needsOnlyEnd = isPresent && !grafana.readsHistory(panel);
+  // A range of whole days can end in the future.
+  const now = Math.min(to, Math.ceil(daemonTime()));
+  const needsOnlyEnd = isPresent && now === to && !grafana.readsHistory(panel);
   const { answers, times, warnings } = await ask(panel, scope, period, needsOnlyEnd, signal);
-  const frameOf = (answers: Answer[]) => grafana.toFrame(panel, answers, times, scope.bindings);
-  // A range such as "today" ends in the future.
-  const now = Math.min(to, daemonTime());
+  const bindings = new Map([...scope.bindings, ...timeBindings(period)]);
+  const frameOf = (answers: Answer[]) => grafana.toFrame(panel, answers, times, bindings);
   const frame = await frameOf(isPresent ? lasting(answers, now) : answers);
   const loaded = { frame, warnings, rangeLabel: label };
   if (!isPresent || !isEmpty(frame) || panel.queries.every(({ instant }) => instant)) return loaded;

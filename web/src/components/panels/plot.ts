@@ -21,7 +21,7 @@ import {
 /** The parts of a plot that differ between types. */
 export type PlotOptions = Pick<uPlot.Options, "series" | "bands"> & {
   /** The vertical axes. Series name one by its `scale`, which is `y` by default. */
-  axes: (uPlot.Axis & { scale: string; range: uPlot.Scale.Range })[];
+  axes: (uPlot.Axis & { scale: string; range: uPlot.Scale.Range; distr?: uPlot.Scale.Distr })[];
   draw?: (plot: uPlot) => void;
   /** Returns text about the position of the pointer, to show after its time. */
   describe?: (plot: uPlot) => string;
@@ -130,11 +130,11 @@ function complete(
     legend: { show: false },
     scales: {
       x: { time: true },
-      ...Object.fromEntries(axes.map(({ scale, range }) => [scale, { range }])),
+      ...Object.fromEntries(axes.map(({ scale, range, distr = 1 }) => [scale, { range, distr }])),
     },
     axes: [
       { ...common, size: 24, space: 64, values: (_, ticks) => distinct(timeLabels(ticks)) },
-      ...axes.map(({ range, ...axis }) => ({ ...common, gap: 4, ...axis })),
+      ...axes.map(({ range, distr, ...axis }) => ({ ...common, gap: 4, ...axis })),
     ],
     cursor: {
       y: false,

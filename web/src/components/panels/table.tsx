@@ -33,7 +33,7 @@ export function TableView(props: ViewProps) {
     <>
       <div class="scroll" tabIndex={0}>
         <table class="plain">
-          <thead>
+          <thead hidden={table.hidesHeader}>
             <tr>
               {columns.map((column, index) => (
                 <th

@@ -6,6 +6,7 @@ import { percent } from "../../units";
 import {
   cssColour,
   format,
+  isNumber,
   lineColour,
   reduce,
   stack,
@@ -22,6 +23,8 @@ const LINES_MAX = 40;
 const POWERS_OF_TWO = Array.from({ length: 60 }, (_, i) => 2 ** i);
 /** Byte rates are shown without fractions of a byte, so their ticks must not have any. */
 const WHOLE_STEPS = Array.from({ length: 18 }, (_, i) => [1, 2, 5].map((n) => n * 10 ** i)).flat();
+/** uPlot's number for that kind of scale. */
+const LOGARITHMIC = 3;
 const AXIS_CHARACTER_PIXELS = 6.5;
 
 /** A line with its CSS colour and its axis. */
@@ -168,13 +171,13 @@ function options(panel: Panel, lines: Drawn[]): PlotOptions {
 /** Describes the axis that `lines` share. */
 function axisOptions({ value_names }: Panel, lines: Drawn[]): PlotOptions["axes"][number] {
   const first = lines[0]!;
-  const { key, min, max, softMin, softMax, isBinary, hasShares } = first.axis;
+  const { key, min, max, softMin, softMax, isBinary, hasShares, isLogarithmic } = first.axis;
   const isMirrored = lines.some((line) => line.negative);
   const label = (tick: number) => {
     const value = isMirrored ? Math.abs(tick) : tick;
     return hasShares ? percent(value) : format(value, first, { value_names });
   };
-  return {
+  const linear: PlotOptions["axes"][number] = {
     scale: key,
     range(_, low, high) {
       const bottom = (isMirrored ? null : min) ?? Math.min(0, softMin ?? 0, (low ?? 0) * 1.05);
@@ -184,9 +187,23 @@ function axisOptions({ value_names }: Panel, lines: Drawn[]): PlotOptions["axes"
     space: 28,
     size: (_, labels) =>
       12 + AXIS_CHARACTER_PIXELS * Math.max(5, ...(labels ?? []).map((l) => l?.length ?? 0)),
-    values: (_, ticks) => distinct(ticks.map(label)),
+    values: (_, ticks) => distinct(ticks.map((tick) => (tick == null ? "" : label(tick)))),
     ...(isBinary && { incrs: POWERS_OF_TWO }),
     ...(first.unit === "bytes/s" && !first.scale && { incrs: WHOLE_STEPS }),
+  };
+  if (!isLogarithmic || isMirrored) return linear;
+
+  const power = (value: number | null | undefined, round: (exponent: number) => number) =>
+    isNumber(value) && value > 0 ? 10 ** round(Math.log10(value)) : undefined;
+  return {
+    ...linear,
+    distr: LOGARITHMIC,
+    range(_, low, high) {
+      const bottom = power(min, Math.floor) ?? power(low, Math.floor) ?? 1;
+      return [bottom, Math.max(bottom * 10, power(max ?? high, Math.ceil) ?? 0)];
+    },
+    filter: (_, ticks) => ticks.map((tick) => (/^1e/.test(tick.toExponential(0)) ? tick : null)),
+    grid: { show: false },
   };
 }
 

@@ -45,6 +45,7 @@ export interface Axis {
   thresholds?: Threshold[];
   /** Whether its ticks are powers of two. */
   isBinary?: boolean;
+  isLogarithmic?: boolean;
   /** Whether each line is drawn as its share of its stack. */
   hasShares?: boolean;
 }
@@ -85,6 +86,7 @@ export interface Table {
   name: string;
   length: number;
   columns: Column[];
+  hidesHeader?: boolean;
   sort?: { name: string; sign: number };
 }
 

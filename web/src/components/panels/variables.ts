@@ -102,12 +102,12 @@ function parseInterval(text: string): number | undefined {
 /** Rounds a step in seconds as Grafana does. */
 export const roundStep = (seconds: number) => ROUND_STEPS.find(([limit]) => seconds < limit)![1];
 
-/** Expands a query. */
-export function expandQuery(text: string, bindings: Bindings, period: Period): string {
+/** Returns the variables that describe a period. */
+export function timeBindings(period: Period): Bindings {
   const { from, to, step, scrape = SAMPLE_INTERVAL_SECONDS } = period;
   const span = Math.max(1, Math.round(to - from));
   const rateWindow = Math.max(RATE_WINDOW_MIN_SECONDS, 4 * scrape, step + scrape);
-  const times = bind({
+  return bind({
     __interval: `${step}s`,
     __interval_ms: `${step * 1000}`,
     __rate_interval: `${rateWindow}s`,
@@ -118,13 +118,18 @@ export function expandQuery(text: string, bindings: Bindings, period: Period): s
     __from: `${from * 1000}`,
     __to: `${to * 1000}`,
   });
+}
+
+/** Expands a query. */
+export function expandQuery(text: string, bindings: Bindings, period: Period): string {
+  const span = period.to - period.from;
   // The value of a variable can be one of these.
   const expanded = replace(text, bindings, inQuery).replace(
     AUTO_INTERVAL,
     (_, count, shortest) =>
       `${Math.max(roundStep(span / (Number(count) || 1)), parseInterval(shortest) ?? 1)}s`,
   );
-  return replace(expanded, times, inQuery);
+  return replace(expanded, timeBindings(period), inQuery);
 }
 
 export const expandText = (text: string, bindings: Bindings) =>

@@ -93,6 +93,7 @@ const SHARES: Axis = { key: "shares", max: 1, hasShares: true };
 function axisOf({ config }: Field): Axis {
   const { unit = "none", min, max, thresholds, custom = {} } = config;
   const isRight = custom.axisPlacement === "right";
+  const isLogarithmic = custom.scaleDistribution?.type === "log";
   const hasLines = (custom.thresholdsStyle?.mode ?? "off") !== "off";
   const position = (value: number) =>
     thresholds?.mode === "percentage"
@@ -100,8 +101,9 @@ function axisOf({ config }: Field): Axis {
       : value;
   const steps = hasLines ? (thresholds?.steps ?? []) : [];
   return {
-    key: JSON.stringify([unit, min, max, isRight]),
+    key: JSON.stringify([unit, min, max, isRight, isLogarithmic]),
     isRight,
+    isLogarithmic,
     min,
     max,
     softMin: custom.axisSoftMin,

@@ -17,6 +17,7 @@ import {
   type GrafanaTheme2,
   getFieldDisplayName,
   getFrameDisplayName,
+  stringToJsRegex,
   type ThresholdsConfig,
   ThresholdsMode,
 } from "@grafana/data";
@@ -44,7 +45,7 @@ const OWN_UNIT = "suffix:peermon";
 const OPTIONS =
   "unit numberUnit decimals min max fieldMinMax displayName noValue nullValueMode color mappings thresholds";
 const CUSTOM_OPTIONS =
-  "stacking transform axisPlacement axisSoftMin axisSoftMax hideFrom hideFrom.viz hidden lineStyle thresholdsStyle cellOptions displayMode footer footer.reducers";
+  "stacking transform axisPlacement axisSoftMin axisSoftMax scaleDistribution hideFrom hideFrom.viz hidden lineStyle thresholdsStyle cellOptions displayMode footer footer.reducers";
 const NUMERIC_OPTIONS = ["min", "max", "decimals", "fieldMinMax"];
 
 export const THEME = {
@@ -82,7 +83,7 @@ export const displayOf = (field: Field) => (value: unknown) => {
 export function fieldConfigOf(panel: Panel): FieldConfigSource {
   const view = viewOf(panel);
   const defaults = { ...view.defaults };
-  if (panel.unit) defaults.unit = OWN_UNIT;
+  if (panel.unit || panel.scale != null) defaults.unit = OWN_UNIT;
   defaults.min = panel.min ?? defaults.min;
   defaults.max = panel.max ?? defaults.max;
   defaults.decimals = panel.decimals ?? defaults.decimals;
@@ -114,12 +115,13 @@ export function configure(
   interpolate: (text: string) => string,
 ): DataFrame[] {
   const { defaults, overrides } = fieldConfigOf(panel);
-  const rules = overrides.map(({ matcher, properties }) => {
+  const rules = overrides.flatMap(({ matcher, properties }) => {
     // The library would skip it, and a file of peermon's format can name any.
     if (!fieldMatchers.getIfExists(matcher.id))
       throw new Error(`An override that matches "${matcher.id}" is not supported.`);
     const { options } = matcher;
     const expanded = typeof options === "string" ? interpolate(options) : options;
+    if (matcher.id === "byRegexp" && !isPattern(expanded)) return [];
     return { matcher: { ...matcher, options: expanded }, properties };
   });
   const result = applyFieldOverrides({
@@ -141,6 +143,15 @@ export function configure(
     };
   }
   return result;
+}
+
+/** An invalid pattern matches nothing in Grafana, and the library would log it on each refresh. */
+function isPattern(text: string): boolean {
+  try {
+    return !!stringToJsRegex(text);
+  } catch {
+    return false;
+  }
 }
 
 const REGISTRY = new FieldConfigOptionsRegistry(() => [

@@ -23,6 +23,7 @@ interface Options {
   legend?: { showLegend?: boolean; displayMode?: string; calcs?: string[] };
   xField?: string;
   stacking?: string;
+  showHeader?: boolean;
   frameIndex?: number;
   sortBy?: { displayName?: string; index?: number; desc?: boolean }[];
   footer?: { show?: boolean; reducer?: string[]; fields?: string[] | ""; countRows?: boolean };

@@ -130,6 +130,7 @@ export function tablesOf(frames: DataFrame[], view: View): Table[] {
       name: getFrameDisplayName(frame, index),
       length: frame.length,
       columns,
+      hidesHeader: view.options.showHeader === false,
       sort: sorted && { name: sorted.name, sign: order?.desc ? -1 : 1 },
     };
   });
