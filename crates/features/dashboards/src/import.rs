@@ -94,11 +94,11 @@ pub fn import(text: &str) -> Result<Imported, Invalid> {
         rows, variables, ..
     } = &mut dashboard;
     for panel in rows.iter_mut().flat_map(|row| &mut row.panels) {
-        let unknown = unknown_reference(panel, variables);
+        let unknown = unknown_reference(panel, variables).filter(|_| panel.unsupported.is_empty());
         // In a file of our own, the author sees the failing query and corrects it.
         if panel.grafana.is_some() {
             panel.unsupported.extend(unknown);
-        } else if let Some(problem) = unknown.filter(|_| panel.unsupported.is_empty()) {
+        } else if let Some(problem) = unknown {
             report.add(&panel.title, problem);
         }
 

@@ -63,7 +63,7 @@ struct Upgrade<'a> {
 fn graph(panel: &Value, findings: &mut Findings) -> Upgrade<'static> {
     let x_axis = &panel["xaxis"];
     findings.require("X axis", &x_axis["mode"], "time series");
-    let mut defaults = axis(panel, 0, findings);
+    let mut defaults = axis(panel, 0);
     defaults["nullValueMode"] = panel["nullPointMode"].clone();
     if x_axis["mode"] == "series" {
         let calc = reducer(x_axis["values"][0].as_str().unwrap_or("total"));
@@ -84,7 +84,10 @@ fn graph(panel: &Value, findings: &mut Findings) -> Upgrade<'static> {
         json!({"value": line["value"], "color": colour})
     });
     let steps = Vec::from_iter(std::iter::once(json!({})).chain(lines));
-    defaults["custom"] = json!({"stacking": stacking(panel, &panel["stack"])});
+    defaults["custom"] = json!({
+        "stacking": stacking(panel, &panel["stack"]),
+        "scaleDistribution": distribution(panel, 0),
+    });
     if steps.len() > 1 {
         defaults["thresholds"] = json!({"steps": steps});
         defaults["custom"]["thresholdsStyle"] = json!({"mode": "line"});
@@ -112,17 +115,22 @@ fn graph(panel: &Value, findings: &mut Findings) -> Upgrade<'static> {
 }
 
 /// Returns the field options of the left (0) or right (1) axis of a graph.
-fn axis(panel: &Value, side: usize, findings: &mut Findings) -> Value {
+fn axis(panel: &Value, side: usize) -> Value {
     let axis = &panel["yaxes"][side];
-    if number(&axis["logBase"]).is_some_and(|base| base > 1.0) {
-        findings.check_field_option("scaleDistribution", &json!({"type": "log"}));
-    }
     json!({
         "unit": first(&[&axis["format"], &panel["y_formats"][side]]),
         "decimals": first(&[&panel["decimals"], &axis["decimals"]]),
         "min": axis["min"],
         "max": axis["max"],
     })
+}
+
+fn distribution(panel: &Value, side: usize) -> Value {
+    let base = number(&panel["yaxes"][side]["logBase"]);
+    json!(
+        base.filter(|base| *base > 1.0)
+            .map(|_| json!({"type": "log"}))
+    )
 }
 
 /// `stack` is a Boolean or the name of a group.
@@ -138,7 +146,8 @@ fn stacking(panel: &Value, stack: &Value) -> Value {
 fn series_override(panel: &Value, old: &Value, findings: &mut Findings) -> Value {
     let mut new = json!({});
     if old["yaxis"] == 2 {
-        new = axis(panel, 1, findings);
+        new = axis(panel, 1);
+        new["custom.scaleDistribution"] = distribution(panel, 1);
         new["custom.axisPlacement"] = "right".into();
     }
     for (name, value) in findings.sift(old, &support::OLD_SERIES) {

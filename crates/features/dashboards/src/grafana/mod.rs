@@ -116,7 +116,7 @@ pub(crate) fn convert(json: &Value, report: &mut Report) -> Dashboard {
             .collect(),
         description: text(&json["description"]).into(),
         range_seconds,
-        variables: variable::convert_all(list(&json["templating"]["list"]), report),
+        variables: variable::convert_all(json, report),
         notes: Vec::new(),
         rows,
     }

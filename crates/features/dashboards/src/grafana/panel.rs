@@ -37,7 +37,14 @@ pub(super) fn convert(json: &Value, row_height: &Value, file: &mut File) -> Opti
     let mut findings = Findings::default();
     let current = legacy::upgrade(json, file.schema, &mut findings);
     if current["type"] == "text" {
-        panel.text = Some(markdown(&current["options"]));
+        let content = markdown(&current["options"]);
+        if ["![", "<img", "<iframe", "<script"]
+            .iter()
+            .any(|tag| content.contains(tag))
+        {
+            findings.note("images, frames and scripts in its text are left out");
+        }
+        panel.text = Some(content);
     } else if let Some(kind) = kind(&current, json) {
         panel.kind = kind;
         read_content(&mut panel, json, &current, file, &mut findings);
@@ -149,7 +156,7 @@ fn options(current: &Value, findings: &mut Findings) -> Map<String, Value> {
         }
         _ => {}
     }
-    options.retain(|_, value| is_set(value) || value.is_object());
+    options.retain(|name, value| is_set(value) || value.is_object() || name == "showHeader");
     options
 }
 

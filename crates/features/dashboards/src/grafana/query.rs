@@ -7,6 +7,9 @@ use crate::{PanelQuery, QueryFormat};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
+/// What surrounds the name of a variable.
+const REFERENCE_MARKS: [char; 5] = ['$', '{', '}', '[', ']'];
+
 /// Returns the PromQL queries that are not hidden, and refuses all others.
 pub(super) fn convert_all(panel: &Value, file: &File, findings: &mut Findings) -> Vec<PanelQuery> {
     let shared = &panel["datasource"];
@@ -30,13 +33,14 @@ pub(super) fn convert_all(panel: &Value, file: &File, findings: &mut Findings) -
         if let Some(other) = plugins.find(|plugin| !speaks_promql(plugin)) {
             findings.refuse(&format!("the data source {other:?}"));
         } else if !text(&target["expr"]).trim().is_empty() {
-            servers.insert(identity(own));
+            servers.insert(identity(own).trim_matches(REFERENCE_MARKS));
             queries.push(convert(target, findings));
         } else if target.get("expr").is_none() && has_other_query(target) {
             findings.refuse("a query that is not PromQL");
         }
     }
 
+    servers.remove("");
     if is_mixed && servers.len() > 1 {
         findings.refuse("a panel with several data sources");
     }
@@ -93,7 +97,7 @@ fn plugin<'a>(source: &'a Value, file: &'a File) -> Option<&'a str> {
     if name.starts_with("-- ") {
         return Some(name).filter(|name| *name != "-- Mixed --");
     }
-    let variable = name.trim_matches(['$', '{', '}', '[', ']']);
+    let variable = name.trim_matches(REFERENCE_MARKS);
     let declared = file.data_sources.get(variable).map(String::as_str);
     let plugin = declared.or(source["type"].as_str());
     plugin.filter(|plugin| !plugin.is_empty() && !plugin.starts_with('$'))

@@ -34,18 +34,18 @@ pub(super) const PANEL: Options = Options {
         scroll showHeader filterNull style cards color heatmap hideZeroBuckets highlightCards \
         reverseYBuckets tooltipDecimals xAxis xBucketNumber xBucketSize yBucketBound \
         yBucketNumber yBucketSize pieType legendType breakPoint combine strokeWidth \
-        autoMigrateFrom",
+        autoMigrateFrom titleSize",
 };
 
 pub(super) const VIEW: Options = Options {
     noun: "option",
     applied: "reduceOptions textMode colorMode showPercentChange legend displayLabels footer \
         sortBy frameIndex xField stacking calculate cellValues yAxis filterValues rowsFrame \
-        content mode prefix postfix",
+        content mode prefix postfix showHeader",
     harmless: "tooltip tooltipOptions graph graphMode justifyMode orientation text wideLayout \
         percentChangeColorMode alertThreshold dataLinks showThresholdLabels showThresholdMarkers \
         minVizHeight minVizWidth maxVizHeight sizing displayMode namePlacement showUnfilled \
-        valueMode cellHeight showHeader showTypeIcons enablePagination frozenColumns \
+        valueMode cellHeight showTypeIcons enablePagination frozenColumns \
         maxRowHeight disableKeyboardEvents alignValue mergeValues rowHeight showValue perPage \
         colWidth calculation cellGap cellRadius color exemplars selectionMode pieType sort \
         barRadius barWidth groupWidth fullHighlight colorByField xTickLabelRotation \
@@ -181,9 +181,6 @@ impl Findings {
             "cellOptions" => self.require("cell type", &value["type"], CELLS),
             "displayMode" => self.require("cell type", value, CELLS),
             "footer" => self.check_reducers(&value["reducers"]),
-            "scaleDistribution" if text(&value["type"]).contains("log") => {
-                self.note("a logarithmic axis is drawn as a linear one");
-            }
             "displayName" if text(value).contains("__cell") || text(value).contains("__data") => {
                 self.refuse(&format!("the display name {value}"));
             }

@@ -167,6 +167,24 @@ fn import_lists_the_panels_without_numbers_first() {
 }
 
 #[test]
+fn variables_take_selectors_and_the_values_of_inputs() {
+    let (dashboard, unsupported) = imported(&json!({
+        "__inputs": [{"type": "constant", "name": "VAR_PORT", "value": "9100"}],
+        "templating": {"list": [
+            {"type": "constant", "name": "port", "query": "${VAR_PORT}"},
+            {"type": "query", "name": "job", "query": "up", "regex": "/job=(.*)/", "sort": 2},
+        ]},
+        "panels": [],
+    }));
+    let expected = json!([
+        {"name": "port", "selected": ["9100"]},
+        {"name": "job", "query": "up", "regex": "/job=(.*)/", "order": "descending"},
+    ]);
+    assert_eq!(dashboard["variables"], expected);
+    assert_eq!(unsupported, [""; 0]);
+}
+
+#[test]
 fn dashboard_gives_its_panels_data_sources_filters_and_library_panels() {
     let stat = json!({"type": "stat", "datasource": "${DS}", "targets": [{"expr": "x"}]});
     for (fields, expected) in [

@@ -217,6 +217,7 @@ fn classic_panel(spec: &Value) -> Value {
         "description": spec["description"],
         "libraryPanel": spec["libraryPanel"],
         "type": plugin(view),
+        "datasource": "-- Mixed --",
         "options": view["spec"]["options"],
         "fieldConfig": view["spec"]["fieldConfig"],
         "targets": Vec::from_iter(list(&data["queries"]).iter().map(classic_query)),

@@ -8,11 +8,11 @@ use crate::{Variable, VariableOrder};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-pub(super) fn convert_all(list: &[Value], report: &mut Report) -> Vec<Variable> {
+pub(super) fn convert_all(dashboard: &Value, report: &mut Report) -> Vec<Variable> {
     let mut names = BTreeSet::new();
     let mut variables = Vec::new();
-    for json in list {
-        match convert(json, report) {
+    for json in list(&dashboard["templating"]["list"]) {
+        match convert(json, list(&dashboard["__inputs"]), report) {
             Some(variable) if names.insert(variable.name.clone()) => variables.push(variable),
             Some(Variable { name, .. }) => report.add(
                 &format!("${name}"),
@@ -36,7 +36,8 @@ pub(super) fn filter(json: &Value) -> Option<String> {
     }
 }
 
-fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
+/// `inputs` are the values for which Grafana asks when it imports the file.
+fn convert(json: &Value, inputs: &[Value], report: &mut Report) -> Option<Variable> {
     let name = text(&json["name"]);
     let place = &format!("${name}");
     let query = text(first(&[&json["query"]["query"], &json["query"]])).trim();
@@ -101,7 +102,13 @@ fn convert(json: &Value, report: &mut Report) -> Option<Variable> {
         }
         kind @ ("constant" | "textbox") => {
             variable.hidden |= kind == "constant";
-            if query.starts_with("${VAR_") {
+            let input = inputs
+                .iter()
+                .find(|one| format!("${{{}}}", text(&one["name"])) == query);
+            if let Some(value) = input.and_then(|one| one["value"].as_str()) {
+                variable.hidden = false;
+                variable.selected = vec![value.into()];
+            } else if query.starts_with("${VAR_") {
                 variable.hidden = false;
                 variable.selected.clear();
                 report.add(place, "Grafana asks for this value on import; type it");
@@ -146,6 +153,11 @@ fn selection(current: &Value) -> Vec<String> {
 
 /// Reads one of the functions of Grafana's Prometheus data source.
 fn set_source(variable: &mut Variable, query: &str) -> Option<()> {
+    // A selector gives its series, from which the regular expression takes a label.
+    if !query.is_empty() && !query.ends_with(')') && !variable.regex.is_empty() {
+        variable.query = query.into();
+        return Some(());
+    }
     let (function, arguments) = query.strip_suffix(')')?.split_once('(')?;
     match function.trim() {
         "label_values" => {
