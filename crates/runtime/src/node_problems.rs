@@ -1,6 +1,6 @@
 //! The endpoint that lists problems. It combines the cluster table with other endpoints' answers.
 
-use crate::{Router, blocking};
+use crate::{Router, Slots, blocking};
 use futures_util::StreamExt;
 use peermon_api::hardware::{FaultList, ListFaults};
 use peermon_api::problems::{self, ListProblems, ProblemList};
@@ -11,12 +11,16 @@ use std::sync::{Arc, Weak};
 
 /// The nodes that a warning names.
 const NAMES_MAX: usize = 5;
+/// Worker threads that go through the whole table at once, in all and for one caller.
+const WORKERS_MAX: usize = 8;
+const WORKERS_PER_CALLER_MAX: usize = 2;
 
 /// Registers [`ListProblems`]. If `router` cannot list alerts or faults, the answer has a warning.
 pub fn serve_problems(router: &Arc<Router>, table: Arc<dyn Local>) {
     let sources = Sources {
         router: Arc::downgrade(router),
         table,
+        workers: Slots::new(WORKERS_MAX, WORKERS_PER_CALLER_MAX),
     };
     router.call(&sources, Sources::list);
 }
@@ -26,6 +30,7 @@ struct Sources {
     /// Weak, because the router owns its handlers.
     router: Weak<Router>,
     table: Arc<dyn Local>,
+    workers: Slots,
 }
 
 impl Sources {
@@ -40,7 +45,9 @@ impl Sources {
         let (list, warnings) = self.alerts(caller, None).await;
 
         // The table is read last, because the alerts can take seconds to arrive.
+        let slot = self.workers.acquire(&caller.principal).await;
         let find = move || -> Result<ProblemList, Error> {
+            let _slot = slot;
             let nodes = self.table.nodes(&NodesQuery::default())?;
             let zones = self.table.zones()?;
             let problems = problems::of_cluster(&nodes, &zones, &list.alerts, crate::now());
@@ -102,6 +109,6 @@ impl Sources {
         let reply = router.dispatch(caller.clone(), R::ROUTE.method, R::ROUTE.path, request);
         let mut items = reply.await?;
         let response = items.next().await.ok_or_else(stopping)??;
-        codec::decode_response::<R>(&response)
+        blocking(move || codec::decode_response::<R>(&response)).await?
     }
 }

@@ -23,6 +23,11 @@ pub(crate) fn client() -> Option<Principal> {
     client.ok().flatten()
 }
 
+/// Returns whether the handler of a request is running.
+pub(crate) fn is_serving() -> bool {
+    REQUESTER.try_with(|_| ()).is_ok()
+}
+
 /// Runs `work` for `principal`.
 pub(crate) fn scope<F: Future>(principal: Principal, work: F) -> impl Future<Output = F::Output> {
     REQUESTER.scope(principal, work)

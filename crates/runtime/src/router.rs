@@ -2,7 +2,7 @@
 
 use crate::offload::Offload;
 use crate::panic::{self, Panicked};
-use crate::requester::scope;
+use crate::requester::{is_serving, scope};
 #[cfg(feature = "samples")]
 use crate::samples::PeerMessage;
 use futures_util::{FutureExt, StreamExt, future, stream};
@@ -307,6 +307,11 @@ impl Dispatch for Router {
             let offload = self.offload.clone();
             let ledger = self.memory.clone();
             reply = async move { offload.run(&principal, &ledger, reply).await }.boxed();
+            // A costly handler is polled only while it has a thread. If a request that it makes
+            // waited for a thread within it, that could be given the thread which the handler needs.
+            if is_serving() {
+                reply = async move { crate::on_runtime(reply).await? }.boxed();
+            }
         }
         if opens_with_item {
             reply = Box::pin(async move {
@@ -408,4 +413,43 @@ fn schemas<A: ToSchema, B: ToSchema>(referenced: &mut Schemas) -> [RefOr<Schema>
     A::schemas(referenced);
     B::schemas(referenced);
     [A::schema(), B::schema()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_api::Role;
+    use serde::{Deserialize, Serialize};
+
+    /// Makes this many requests at once.
+    #[derive(Serialize, Deserialize, ToSchema)]
+    struct Nest {
+        count: usize,
+    }
+
+    impl Call for Nest {
+        type Response = usize;
+        const ROUTE: Route = Route::query("nest");
+    }
+
+    async fn call(router: Arc<Router>, caller: Caller, request: Nest) -> Result<(), Error> {
+        let request = codec::encode_request(&request)?;
+        let reply = router.dispatch(caller, Nest::ROUTE.method, Nest::ROUTE.path, request);
+        reply.await.map(drop)
+    }
+
+    #[tokio::test]
+    async fn costly_handler_can_make_more_requests_than_its_caller_has_threads() {
+        let router = Arc::new(Router::default());
+        router.call(&router, |router, caller, Nest { count }| async move {
+            let inner = |_| call(Arc::clone(&router), caller.clone(), Nest { count: 0 });
+            Ok(future::try_join_all((0..count).map(inner)).await?.len())
+        });
+
+        let caller = Caller {
+            principal: Principal::ANONYMOUS,
+            role: Role::Viewer,
+        };
+        assert_eq!(call(router, caller, Nest { count: 8 }).await, Ok(()));
+    }
 }
