@@ -58,6 +58,7 @@ try {
 async function checkLargeCluster() {
   await see(".cards", /Nodes up\s*491 of 500/);
   await see(".cards", "of ≥ 3,928 CPUs");
+  await see(".cards", /Memory\s*50 %/);
   await see(".totals-gaps", "Totals leave out 8 nodes");
   await see(".totals-gaps", "2 summarised zones");
   await see(".problems li.severe", "5 × down");

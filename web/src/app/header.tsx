@@ -204,6 +204,11 @@ function Totals() {
           <StateMark state={k} showLabel={false} /> <b>{u.integer(s[k])}</b> {k}
         </span>
       ))}
+      {t.unlistedDown > 0 && (
+        <span>
+          <b>{u.integer(t.unlistedDown)}</b> more not up
+        </span>
+      )}
       <span>
         CPU <b>{t.measuredThreads > 0 ? u.percent(t.busy / t.measuredThreads) : u.DASH}</b> of{" "}
         {bound}
@@ -214,23 +219,11 @@ function Totals() {
         {u.bytes(t.memTotal)}
       </span>
       <span>
-        load{" "}
-        <b>
-          {listedBound}
-          {u.optional(t.load, u.number)}
-        </b>
+        load <b>{u.optional(t.load, (value) => listedBound + u.number(value))}</b>
       </span>
       <span>
-        network ↓{" "}
-        <b>
-          {listedBound}
-          {u.optional(t.rx, u.vitalRate)}
-        </b>{" "}
-        ↑{" "}
-        <b>
-          {listedBound}
-          {u.optional(t.tx, u.vitalRate)}
-        </b>
+        network ↓ <b>{u.optional(t.rx, (value) => listedBound + u.vitalRate(value))}</b> ↑{" "}
+        <b>{u.optional(t.tx, (value) => listedBound + u.vitalRate(value))}</b>
       </span>
       {t.gpus > 0 && (
         <span>

@@ -16,6 +16,7 @@ use std::time::Duration;
 const ZONES: [(&str, u16); 3] = [("home", 300), ("east", 100), ("west", 100)];
 /// The nodes that a summarised zone lists.
 const LISTED: usize = 6;
+const MEMORY: f64 = 32e9;
 /// So long that the one row of each node stays recent for the whole test.
 const PERIOD: Duration = Duration::from_hours(1);
 
@@ -101,7 +102,7 @@ fn node(zone_index: u8, zone: &str, number: u16) -> Result<NodeEntry> {
     record.zone = zone.parse()?;
     record.period = PERIOD;
     record.addresses = vec![([10, zone_index, high, low], 19_810).into()];
-    for (name, value) in [("cpu.threads", 8.0), ("mem.total", 32e9)] {
+    for (name, value) in [("cpu.threads", 8.0), ("mem.total", MEMORY)] {
         record.facts.put(name, None, Value::Number(value));
     }
 
@@ -110,11 +111,11 @@ fn node(zone_index: u8, zone: &str, number: u16) -> Result<NodeEntry> {
     for (name, value) in [
         ("cpu.busy", f64::from(number % 10) / 10.0),
         ("load.1", f64::from(number % 10)),
-        ("mem.available", 16e9),
+        ("mem.available", MEMORY / 2.0),
         ("fs.used.max", if is_full { 0.99 } else { 0.4 }),
     ] {
         let vital = vitals::find(name).context(name)?;
-        row.put(vital.slot, vital.quantiser.encode(value, None));
+        row.put(vital.slot, vital.quantiser.encode(value, Some(MEMORY)));
     }
 
     let state = match (zone, number) {

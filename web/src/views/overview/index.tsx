@@ -133,8 +133,8 @@ function groupings(nodes: Node[]): string[] {
   for (const n of nodes) for (const name in n.view.facts) if (LABEL.test(name)) labels.add(name);
   labels.delete("label.latitude");
   labels.delete("label.longitude");
-  const zones = nodes.some((n) => n.view.zone !== nodes[0]!.view.zone);
-  return [...(zones ? ["zone"] : []), ...[...labels].sort(collator.compare)];
+  const hasZones = nodes.some((n) => n.view.zone !== nodes[0]!.view.zone);
+  return [...(hasZones ? ["zone"] : []), ...[...labels].sort(collator.compare)];
 }
 
 /** Groups nodes by zone or label. Nodes without a value come last. */
@@ -152,8 +152,13 @@ function groupNodes(nodes: Node[], groupKey: string): [string, Node[]][] {
   );
   const key = groupKey.replace(LABEL, "");
   const title = (value: string) =>
-    value === "" ? `no ${key}` : groupKey === "zone" ? value : `${key} ${value}`;
+    value === "" ? `no ${key}` : groupKey === "zone" ? zoneTitle(value) : `${key} ${value}`;
   return ordered.map(([value, group]) => [title(value), group]);
+}
+
+function zoneTitle(name: string): string {
+  const isSummarised = zones.value.some((zone) => zone.name === name && zone.partial);
+  return isSummarised ? `${name} (only relays and best nodes)` : name;
 }
 
 function Cards() {
