@@ -53,12 +53,12 @@ try {
 async function checkReasons(page, byModel, byMemory) {
   await page.goto(url);
   await page.getByRole("navigation", { name: "Sections" }).getByText("Jobs & GPUs").click();
-  await page.getByRole("row", { name: /by-memory.*2nd.*40.0 GiB free on each GPU/ }).waitFor();
-  await checkLayouts(page, "list", page.getByText("40.0 GiB free on each GPU"));
+  await page.getByRole("row", { name: /by-memory.*2nd.*40.0 GiB free/ }).waitFor();
+  await checkLayouts(page, "list", page.getByText("40.0 GiB free"));
 
   await page.getByRole("link", { name: byModel }).click();
   await fact(page, "Place in the queue").getByText("1", { exact: true }).waitFor();
-  await fact(page, "Request").getByText('GPU model "a100"').waitFor();
+  await fact(page, "Request").getByText('1 GPU (model "a100"), 1 CPU').waitFor();
   await page.getByText("Other jobs hold what it needs").waitFor();
 
   await peermon("drain", "gpu-1", "--reason", "new disk", "--for", "1h");

@@ -135,7 +135,7 @@ pub struct WaitingJob {
     pub place: u32,
     /// Its place and what it waits for, such as `3rd; needs 2 GPUs, 1 CPU on one node`.
     pub detail: String,
-    /// What it waits for, such as `2 GPUs, 1 CPU on one node (GPU model "a100")`.
+    /// What it waits for, such as `2 GPUs (model "a100"), 1 CPU on one node`.
     #[serde(default)]
     pub needs: String,
     /// Whether the `obstacles` leave it too few nodes, so that the end of other jobs cannot help.

@@ -88,7 +88,7 @@ export function JobList() {
         {data?.truncated && (
           <p class={data.jobs.length < JOBS_MAX ? "warn" : "dim"}>
             {data.jobs.length < JOBS_MAX
-              ? "This period has too many jobs to search them all."
+              ? "This period has more jobs than one list can cover."
               : `Only the first ${JOBS_MAX} jobs are listed.`}{" "}
             Filter by user or name to find others.
           </p>

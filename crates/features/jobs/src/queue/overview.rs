@@ -6,8 +6,9 @@ use crate::api::{JobShare, ListWaiting, WaitingJob, WaitingList};
 use crate::launch::to_launch;
 use crate::report::node_name;
 use futures_util::future::join_all;
-use peermon_api::{Caller, Error};
-use peermon_model::{Instant, NodeId, Snapshot};
+use peermon_api::{BestQuery, Caller, Error};
+use peermon_job_report::JobRequest;
+use peermon_model::{Instant, NodeId, Snapshot, units};
 use peermon_node::turns::{self, Obstacles, Shares, Ticket};
 use peermon_runtime::blocking;
 use std::collections::BTreeMap;
@@ -84,18 +85,9 @@ fn to_waiting_job(ticket: &Ticket, place: u32, obstacles: &Obstacles) -> Waiting
     let is_limited =
         !query.conditions.is_empty() || !query.label.is_empty() || query.zone.is_some();
     let choice = if is_limited { " of its choice" } else { "" };
+    let request = describe_request(launch.request, query);
+    let needs = format!("{request} on {nodes}{choice}");
 
-    let mut reasons = Vec::from_iter(query.gpu_model.iter().map(|m| format!("GPU model {m:?}")));
-    reasons.extend(
-        query
-            .gpu_mem
-            .map(|bytes| format!("{} free on each GPU", peermon_model::units::bytes(bytes))),
-    );
-    let gpus = match reasons.is_empty() {
-        true => String::new(),
-        false => format!(" ({})", reasons.join(", ")),
-    };
-    let needs = format!("{} on {nodes}{choice}{gpus}", launch.request);
     // In a narrow table, the end of the text is cut off.
     let text = match &obstacles.nodes[..] {
         [first, rest @ ..] if obstacles.is_blocked => {
@@ -123,6 +115,26 @@ fn to_waiting_job(ticket: &Ticket, place: u32, obstacles: &Obstacles) -> Waiting
         submitted: launch.submitted,
         place,
     }
+}
+
+/// Returns a text such as `1 GPU (model "a100"), 4 CPUs`. The kind of GPU comes early, because it is why a
+/// job waits beside a free one.
+fn describe_request(request: JobRequest, query: &BestQuery) -> String {
+    let model = query.gpu_model.iter().map(|name| format!("model {name:?}"));
+    let memory = query
+        .gpu_mem
+        .map(|bytes| format!("{} free", units::bytes(bytes)));
+    let kind = Vec::from_iter(model.chain(memory)).join(", ");
+    if kind.is_empty() {
+        return request.to_string();
+    }
+    let gpus = JobRequest {
+        gpus: request.gpus,
+        ..JobRequest::default()
+    };
+    // A waiting job always asks for a CPU.
+    let rest = JobRequest { gpus: 0, ..request };
+    format!("{gpus} ({kind}), {rest}")
 }
 
 fn ordinal(number: u32) -> String {
