@@ -124,9 +124,22 @@ fn check_streams_and_signals(version: OpenSsh) {
             "9000000\n",
         );
         check(env, &format!("{run} -- yes | head -1"), "y\n");
-        let on_terminal =
-            format!("script -qec \"stty rows 7 cols 9; {run} -- stty size\" /dev/null");
-        check(env, &on_terminal, "7 9\r\n");
+
+        // At the end of its input, `script` would type a key. This pipe has no end.
+        shell(env, "mkfifo keys")?;
+        let on_terminal = |command| format!("script -qec \"{command}\" /dev/null 0<> keys");
+        let size = on_terminal(format!("stty rows 7 cols 9; {run} -- stty size"));
+        check(env, &size, "7 9\r\n");
+        let job = on_terminal(format!(
+            "{run} --name typed -- 'echo ready; exec sleep 600'"
+        ));
+        let ctrl_c = "until grep -qs ready screen; do sleep 0.1; done; printf '\\003' > keys";
+        check(
+            env,
+            &format!("({ctrl_c}) & {job} > screen || echo $?"),
+            "130\n",
+        );
+        await_job(cluster, "typed", JobState::Cancelled, "cancelled")?;
 
         // The job never reads its endless input. `set -m` keeps the shell from ignoring SIGINT.
         fs::write(env.path("work/job"), INTERRUPTIBLE)?;
@@ -138,12 +151,6 @@ fn check_streams_and_signals(version: OpenSsh) {
             ),
             "saved\n",
         );
-        let job = format!("{run} --name typed -- 'touch ready; exec sleep 600'");
-        let keys = "until test -e ready; do sleep 0.1; done; printf '\\003'";
-        let typed = format!("({keys}) | script -qec \"{job}\" /dev/null > /dev/null; echo $?");
-        check(env, &typed, "130\n");
-        await_job(cluster, "typed", JobState::Cancelled, "cancelled")?;
-
         let detached = format!("id=$({run} -d -o log -- sh job); {started}; kill -INT $(cat pid)");
         check(
             env,
