@@ -36,7 +36,12 @@ try {
 
   await click(page, "Undrain");
   await panel("Drained nodes").getByText("None.").waitFor();
+  await page.getByLabel("Nodes to drain").fill(peer);
+  await page.getByLabel("Reason").fill("leaving");
+  await click(page, "Drain");
+  await panel("Drained nodes").getByText("leaving").waitFor();
   await click(panel("Members").locator("tr", { hasText: peer }), "Revoke");
+  await panel("Drained nodes").getByText("None.").waitFor();
   await page.getByText("Open invitations were revoked").waitFor();
   await page.getByText("No invitation is open").waitFor();
   assert.deepEqual(violations.errors, []);
