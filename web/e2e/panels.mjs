@@ -123,7 +123,7 @@ async function checkImported(page) {
     Drained: /^host cn07$/,
     Axes: /^used 2 KiB share \(right axis\) 5%$/,
     Trend: /^Cannot be shown: the transformation "regression" is not supported\.$/,
-    Help: /^Call us now !$/,
+    Help: /^⚠ Images.* left out\. Call us now !$/,
   }))
     await shows(page, name, expected);
 
