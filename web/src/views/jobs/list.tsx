@@ -44,6 +44,8 @@ const COLUMNS = [
 ];
 const PHONE_COLUMNS = [wrapped("Job"), numeric("State")];
 const POLL_INTERVAL_MS = 15_000;
+/** A period of over a day makes every node read many summaries. */
+const SLOW_POLL_INTERVAL_MS = 120_000;
 const JOBS_MAX = 500;
 const USERS_MAX = 20;
 const GIB = 2 ** 30;
@@ -52,8 +54,7 @@ export function JobList() {
   const value = (name: string) => parameter(name) || null;
   const filters = { user: value("user"), name: value("name"), state: value("state") };
   const [last, order] = [value("last"), value("order")];
-  // A long period makes every node read many summaries, so it is not repeated.
-  const interval = Number(last) > DAY ? undefined : POLL_INTERVAL_MS;
+  const interval = Number(last) > DAY ? SLOW_POLL_INTERVAL_MS : POLL_INTERVAL_MS;
   const params = { ...filters, last, order, limit: JOBS_MAX };
   const { data, ...status } = useQuery("jobs", params, interval);
 

@@ -47,6 +47,8 @@ const ORDERS = Object.entries({
   node: "By node",
 });
 const POLL_INTERVAL_MS = 5_000;
+/** A period makes every node read its history. */
+const PERIOD_POLL_INTERVAL_MS = 120_000;
 const USERS_MAX = 20;
 
 /** The headings and formats of the amounts, which are rates now and sums over a period. */
@@ -71,8 +73,8 @@ export function Workloads() {
   const [kind, last, order] = [parameter("kind"), parameter("last"), parameter("order")];
   const seconds = Number(last);
   const present = useQuery(last ? null : "workloads", { kind: kind || null }, POLL_INTERVAL_MS);
-  // A period makes every node read its history, so it is not repeated.
-  const past = useQuery(last ? "query" : null, { query: periodQuery(seconds, kind), brief: true });
+  const question = { query: periodQuery(seconds, kind), brief: true };
+  const past = useQuery(last ? "query" : null, question, PERIOD_POLL_INTERVAL_MS);
   const { data, ...status } = last ? past : present;
 
   const all = useMemo(
