@@ -47,7 +47,7 @@ struct ListArgs {
     #[arg(long, short, value_name = "USER")]
     user: Option<String>,
     /// List only the jobs whose name or ID contains this text, in any case
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "NAME")]
     name: Option<String>,
     #[command(flatten)]
     nodes: NodesArg,
