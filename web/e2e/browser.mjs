@@ -70,6 +70,19 @@ export async function open(browser, base, options = {}) {
   return { page, context, violations };
 }
 
+/** Waits until no text says that it is loading, and no panel on the screen does. */
+export async function waitUntilLoaded(page) {
+  await page
+    .getByText(/^(Loading|Examining).*…$/)
+    .first()
+    .waitFor({ state: "detached" });
+  await page.waitForFunction(() =>
+    [...document.querySelectorAll("[data-state=loading]")].every(
+      (panel) => panel.getBoundingClientRect().top >= innerHeight,
+    ),
+  );
+}
+
 /** Fails if axe finds a serious violation in `tab`. */
 export async function checkAccessibility(tab, description, options = {}) {
   if (await tab.evaluate(() => !window.axe)) await tab.evaluate(axe);

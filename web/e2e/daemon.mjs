@@ -10,8 +10,11 @@ import { promisify } from "node:util";
 
 const TIMEOUT_MS = 60_000;
 
-/** Starts a daemon with a cluster of its own, whose files are below `directory`. */
-export async function startDaemon(program, directory, name) {
+/**
+ * Starts a daemon with a cluster of its own, whose files are below `directory`. The programs in
+ * `directory` take the place of the system's. `extra` has more options of `peermon daemon`.
+ */
+export async function startDaemon(program, directory, name, extra = {}) {
   const home = join(directory, name);
   mkdirSync(home);
   writeFileSync(join(home, "peermon.toml"), "cpu_budget = 'off'\n");
@@ -23,8 +26,9 @@ export async function startDaemon(program, directory, name) {
     "state-dir": join(home, "state"),
     config: join(home, "peermon.toml"),
     "with-parent": process.pid,
+    ...extra,
   };
-  const env = { PATH: process.env.PATH, HOME: home, PEERMON_API: options.socket };
+  const env = { PATH: `${directory}:${process.env.PATH}`, HOME: home, PEERMON_API: options.socket };
   const flags = Object.entries(options).map(([flag, value]) => `--${flag}=${value}`);
   const child = spawn(program, ["daemon", ...flags], { env, stdio: "ignore" });
   const exited = once(child, "exit");
@@ -34,6 +38,7 @@ export async function startDaemon(program, directory, name) {
   await until(`${name} answers`, () => run("nodes"));
   return {
     home,
+    socket: options.socket,
     url: `http://${options.http}`,
     /** Runs a command, and resolves to its output. */
     run,

@@ -55,6 +55,7 @@ class Daemon {
     const parent = argv.indexOf("--with-parent");
     if (parent >= 0) argv.splice(parent, 2);
     this.argv = argv;
+    this.socket = argv[argv.indexOf("--socket") + 1];
     this.restarted = null;
   }
 

@@ -2,16 +2,13 @@
 // Usage: node e2e/jobs.mjs PEERMON [DIRECTORY FOR SCREENSHOTS]
 
 import assert from "node:assert/strict";
-import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { request } from "node:http";
-import { createServer } from "node:net";
 import { tmpdir, userInfo } from "node:os";
 import { join, resolve } from "node:path";
-import { setTimeout as sleep } from "node:timers/promises";
-import { promisify } from "node:util";
 import { checkAccessibility, launch, open } from "./browser.mjs";
+import { startDaemon, until } from "./daemon.mjs";
 
 const TIMEOUT_MS = 60_000;
 const GIB = 2 ** 30;
@@ -20,12 +17,9 @@ const SWEEP_JOBS = 520;
 
 const program = resolve(process.argv[2]);
 const screenshots = process.argv[3];
-const home = mkdtempSync(join(tmpdir(), "peermon-jobs-"));
-const socket = join(home, "api.sock");
-const env = { PATH: `${home}:${process.env.PATH}`, HOME: home, PEERMON_API: socket };
-const url = `http://127.0.0.1:${await freePort()}`;
-
-const daemon = await startDaemon();
+const directory = mkdtempSync(join(tmpdir(), "peermon-jobs-"));
+const daemon = await startGpuNode();
+const { home, socket, url, run: peermon } = daemon;
 const browser = await launch();
 try {
   await until("the GPUs are free", async () => (await api("gpus")).gpus.length === 2);
@@ -45,9 +39,8 @@ try {
   // This ends the jobs of a test that has failed.
   await peermon("job", "cancel", "--all").catch(() => {});
   await browser.close();
-  const exited = once(daemon, "exit");
-  if (daemon.kill()) await exited;
-  rmSync(home, { recursive: true, force: true });
+  await daemon.stop();
+  rmSync(directory, { recursive: true, force: true });
 }
 
 async function checkReasons(page, byModel, byMemory) {
@@ -186,24 +179,13 @@ async function signIn(page, opener, token) {
   await dialog.waitFor({ state: "detached" });
 }
 
-async function startDaemon() {
+function startGpuNode() {
   // The node is this machine, so a login only runs its command.
   const ssh = '#!/bin/sh\nfor command; do :; done\nexec sh -c "$command"\n';
-  writeFileSync(join(home, "ssh"), ssh, { mode: 0o755 });
-  writeFileSync(join(home, "peermon.toml"), "");
-  writeFileSync(join(home, "trace"), trace());
-  const options = {
-    name: "gpu-1",
-    listen: `127.0.0.1:${await freePort()}`,
-    http: new URL(url).host,
-    socket,
-    "state-dir": join(home, "state"),
-    config: join(home, "peermon.toml"),
-    replay: join(home, "trace"),
-    "with-parent": process.pid,
-  };
-  const args = Object.entries(options).map(([name, value]) => `--${name}=${value}`);
-  return spawn(program, ["daemon", ...args], { env, stdio: ["ignore", "ignore", "inherit"] });
+  writeFileSync(join(directory, "ssh"), ssh, { mode: 0o755 });
+  const replay = join(directory, "trace");
+  writeFileSync(replay, trace());
+  return startDaemon(program, directory, "gpu-1", { replay });
 }
 
 function trace() {
@@ -222,19 +204,6 @@ function trace() {
     "vitals cpu.busy mem.available load.1",
     `0 ${60 * GIB} 0\n`,
   ].join("\n");
-}
-
-async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  await once(server.close(), "close");
-  return port;
-}
-
-async function peermon(...args) {
-  const { stdout } = await promisify(execFile)(program, args, { env, cwd: home });
-  return stdout.trim();
 }
 
 /** Submits a job that runs until it is cancelled, and returns its ID. */
@@ -257,18 +226,4 @@ async function api(path, body, token) {
   const text = Buffer.concat(await response.toArray()).toString();
   assert.equal(response.statusCode, 200, `${path}: ${text}`);
   return JSON.parse(text);
-}
-
-async function until(description, holds) {
-  const deadline = performance.now() + TIMEOUT_MS;
-  let cause;
-  while (performance.now() < deadline) {
-    try {
-      if (await holds()) return;
-    } catch (error) {
-      cause = error;
-    }
-    await sleep(100);
-  }
-  throw new Error(`timed out: ${description}`, { cause });
 }

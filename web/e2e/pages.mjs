@@ -1,35 +1,31 @@
 // Takes a screenshot of every page in each layout and state, and checks it with axe.
 
-import { spawn } from "node:child_process";
-import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { execFileSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { setTimeout as sleep } from "node:timers/promises";
-import { checkAccessibility, launch, open } from "./browser.mjs";
+import { basename, join } from "node:path";
+import { checkAccessibility, launch, open, waitUntilLoaded } from "./browser.mjs";
+import { startDaemon } from "./daemon.mjs";
 import { startDemo } from "./demo.mjs";
 import { enlarge } from "./enlarge.mjs";
 
+/** Pages that need more than a URL. Each starts at the overview, signed in as an admin. */
+const SCENES = {
+  async why(page) {
+    await visit(page, "alerts");
+    await page.getByRole("listitem").getByRole("link", { name: "Why" }).first().click();
+  },
+  "panel-editor": (page) => editPanel(page, "example"),
+  "text-editor": (page, socket) => editPanel(page, importDashboard(socket, notes())),
+};
 const PAGES = [
-  ...["overview", "nodes", "which", "workloads", "jobs", "jobs/4712", "compare", "dashboards"],
-  ...[
-    "dashboards/example",
-    "saved",
-    "gpus",
-    "storage",
-    "switches",
-    "explorer",
-    "watch?selector=load.1",
-  ],
-  ...[
-    "alerts",
-    "alerts/rules",
-    "network",
-    "zones",
-    "targets",
-    "services",
-    "admin",
-    "daemon",
-    "node/here-1",
-  ],
+  ...["overview", "nodes", "which", "compare", "node/here-1"],
+  ...["jobs", "jobs/4712", "gpus", "workloads"],
+  ...["dashboards", "storage", "switches", "saved", "dashboards/example"],
+  ...["explorer", "watch?selector=load.1"],
+  ...["alerts", "alerts/silences", "alerts/rules", "alerts/routes?labels=severity=critical"],
+  ...["alerts/receivers", "alerts/history"],
+  ...["network", "zones", "targets", "services", "admin", "daemon"],
 ];
 const STATES = ["small", "large", "empty", "disconnected"];
 const LAYOUTS = {
@@ -38,7 +34,8 @@ const LAYOUTS = {
   phone: { width: 390, height: 844, colorScheme: "light" },
 };
 const COPIES = 400;
-const EMPTY_ADDRESS = "127.0.0.1:19898";
+/** A screenshot shows at most this many pixels of a long page. */
+const HEIGHT_MAX = 2_400;
 const SETTLE_MS = 1_500;
 
 const [peermon, outputDir, onlyState, ...onlyPages] = process.argv.slice(2);
@@ -47,24 +44,29 @@ if (!outputDir || (onlyState && !STATES.includes(onlyState))) {
   process.exit(2);
 }
 mkdirSync(outputDir, { recursive: true });
+const directory = mkdtempSync(join(tmpdir(), "peermon-pages-"));
 
 const browser = await launch();
 for (const state of onlyState ? [onlyState] : STATES) {
-  const cluster = await (state === "empty" ? startEmpty() : startCopies(state));
+  const cluster = await (state === "empty"
+    ? startDaemon(peermon, directory, "here-1")
+    : startCopies(state));
   try {
-    for (const path of onlyPages.length ? onlyPages : PAGES) await capture(cluster, state, path);
+    const all = state === "small" ? [...PAGES, ...Object.keys(SCENES)] : PAGES;
+    for (const path of onlyPages.length ? onlyPages : all) await capture(cluster, state, path);
   } finally {
     await cluster.stop();
   }
 }
 await browser.close();
+rmSync(directory, { recursive: true });
 
 /** Starts the demo behind a proxy, which can be disconnected. */
 async function startCopies(state) {
   const demo = await startDemo(peermon);
   const names = [...demo.nodes.keys()];
   const copies = state === "large" ? COPIES : 1;
-  const upstream = demo.nodes.get("here-1").http;
+  const { http: upstream, socket } = demo.nodes.get("here-1");
   const { server, url } = await enlarge(upstream, names, copies);
   const stop = async () => {
     server.close();
@@ -74,45 +76,41 @@ async function startCopies(state) {
   return {
     url: state === "small" ? upstream : url,
     hash: new URL(demo.adminUrl).hash,
+    socket,
     server,
     stop,
   };
 }
 
-/** Starts one new daemon. */
-async function startEmpty() {
-  const directory = mkdtempSync(`${tmpdir()}/peermon-pages-`);
-  const daemon = spawn(
-    peermon,
-    [
-      "daemon",
-      "--name",
-      "here-1",
-      "--http",
-      EMPTY_ADDRESS,
-      "--listen",
-      "127.0.0.1:19897",
-      "--state-dir",
-      directory,
-      "--socket",
-      `${directory}/sock`,
-    ],
-    { stdio: "ignore" },
-  );
-  const url = `http://${EMPTY_ADDRESS}`;
-  while (!(await fetch(url).catch(() => null))) {
-    if (daemon.exitCode !== null) throw new Error("the daemon exited");
-    await sleep(100);
-  }
-  const stop = async () => {
-    daemon.kill();
-    await new Promise((resolve) => daemon.on("exit", resolve));
-    rmSync(directory, { recursive: true });
-  };
-  return { url, hash: "", stop };
+function visit(page, path) {
+  return page.evaluate((path) => location.assign(`#/${path}`), path);
 }
 
-async function capture({ url, hash, server }, state, path) {
+/** Imports a dashboard of Grafana, and returns its name. */
+function importDashboard(socket, file) {
+  const name = basename(file, ".json");
+  execFileSync(peermon, ["--api", socket, "dashboard", "import", file, "--name", name]);
+  return name;
+}
+
+/** Writes a dashboard with a text panel, and returns its file. */
+function notes() {
+  const content = "**Maintenance** is on Friday.\n\n- Drain the node\n- Run `peermon status`";
+  const panels = [{ type: "text", title: "Notes", options: { content } }];
+  const file = join(directory, "notes.json");
+  writeFileSync(file, JSON.stringify({ title: "Notes", schemaVersion: 39, panels }));
+  return file;
+}
+
+async function editPanel(page, dashboard) {
+  await visit(page, `dashboards/${dashboard}`);
+  await page.getByRole("button", { name: "Edit", exact: true }).click();
+  await page.getByRole("button", { name: "Edit panel" }).first().click();
+}
+
+async function capture({ url, hash = "", socket, server }, state, path) {
+  const isFile = path.endsWith(".json");
+  const name = isFile ? basename(path, ".json") : path.replace(/\W/g, "-");
   const { page, context, violations } = await open(browser, url);
   await page.goto(`${url}/${hash}`);
   await page.locator("main .panel").first().waitFor();
@@ -120,17 +118,19 @@ async function capture({ url, hash, server }, state, path) {
     await context.route("**/api/**", (route) => route.abort());
     server.closeAllConnections();
   }
-  await page.evaluate((path) => location.assign(`#/${path}`), path);
+  if (Object.hasOwn(SCENES, path)) await SCENES[path](page, socket);
+  else await visit(page, isFile ? `dashboards/${importDashboard(socket, path)}` : path);
   await page.waitForTimeout(SETTLE_MS);
-  const loading = page.getByText(/^(Loading|Examining).*…$/).first();
-  await loading.waitFor({ state: "detached" }).catch(() => violations.errors.push("still loading"));
 
   for (const [layout, { colorScheme, ...size }] of Object.entries(LAYOUTS)) {
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize(size);
+    await waitUntilLoaded(page).catch(() => violations.errors.push(`${layout}: still loading`));
     await page.waitForTimeout(SETTLE_MS / 3);
     await page.screenshot({
-      path: `${outputDir}/${state}-${path.replace(/\W/g, "-")}-${layout}.png`,
+      path: `${outputDir}/${state}-${name}-${layout}.png`,
+      fullPage: true,
+      clip: { x: 0, y: 0, width: size.width, height: HEIGHT_MAX },
     });
     const overflows = await page.evaluate(() => document.body.scrollWidth > innerWidth);
     if (overflows) violations.errors.push(`${layout}: wider than the screen`);

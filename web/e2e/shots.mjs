@@ -3,7 +3,7 @@
 import { execFileSync } from "node:child_process";
 import { mkdirSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { launch, open } from "./browser.mjs";
+import { launch, open, waitUntilLoaded } from "./browser.mjs";
 import { startDemo } from "./demo.mjs";
 
 const [peermon, outputDir, largeClusterUrl] = process.argv.slice(2);
@@ -69,10 +69,7 @@ async function capture(name, hash, width, height, colorScheme, isLarge) {
   await page.goto(`${base}/${hash}`);
   await page.locator("main .panel, main .rows, main .panel-grid").first().waitFor();
   await page.waitForTimeout(4000);
-  await page
-    .getByText(/^(Loading|Examining).*…$/)
-    .first()
-    .waitFor({ state: "detached" });
+  await waitUntilLoaded(page);
   // The README's picture leaves out the current values, which distract from the diagnosis.
   const top = name === "why" ? (await page.getByLabel("Diagnosis").boundingBox()).y - 8 : 0;
   const clip = { x: 0, y: top, width, height: height - top };
