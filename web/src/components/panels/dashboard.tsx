@@ -120,7 +120,7 @@ function RowView(props: { row: Row; scope: Scope; index: number; editor?: Editor
         <h2 class="dashboard-row">
           <button type="button" aria-expanded={open} onClick={() => setToggled(!open)}>
             <span aria-hidden="true">{open ? "▾" : "▸"}</span>{" "}
-            {expandText(row.title, scope.bindings)}{" "}
+            {expandText(row.title, scope.bindings).trim() || "Untitled"}{" "}
             {!open && <span class="dim">{row.panels.length}</span>}
           </button>
         </h2>
@@ -300,9 +300,10 @@ function Picker(props: Choice & { onChange: (values: string[]) => void }) {
         <select value={selected[0]} onChange={(e) => onChange([e.currentTarget.value])}>
           {offered.map((value) => (
             <option key={value} value={value}>
-              {text(value)}
+              {text(value) || "None"}
             </option>
           ))}
+          {offered.length === 0 && <option value="">None</option>}
         </select>
       </label>
     );

@@ -72,7 +72,7 @@ function Destination({ routes, is_dropped }: Get["alerts/routes"]) {
   const receivers = new Set(taken.flatMap((one) => one.receivers));
   const empty = new Set(taken.flatMap((one) => (one.receivers.length ? [] : one.receiver)));
   return (
-    <p role="status">
+    <p class="alert-destination" role="status">
       This alert goes to <b>{[...receivers].join(", ") || "no receiver"}</b>.
       {is_dropped && " Relabelling drops it."}
       {[...empty].map((name) => ` The route to ${name} has no receiver, and discards it.`)}

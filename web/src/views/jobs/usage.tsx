@@ -93,7 +93,7 @@ export function Gpus({ job }: { job: Job }) {
       <h2>GPUs</h2>
       <DataTable
         columns={[
-          "GPU",
+          wrapped("GPU"),
           numeric("Mean utilisation"),
           "Peak memory",
           wideOnly("Shared with others"),

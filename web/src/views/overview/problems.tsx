@@ -70,8 +70,10 @@ function Entry({ problems, onShow }: { problems: Problem[]; onShow: (kind: strin
   if (problems.length === 1)
     return (
       <>
-        <a href={url}>{place}</a> <Prose text={message} />
-        {seconds != null && <span class="dim"> for {u.seconds(Math.max(1, seconds))}</span>}
+        <a href={url}>{place}</a> <Prose text={message} />{" "}
+        {seconds != null && (
+          <span class="dim problem-age">for {u.seconds(Math.max(1, seconds))}</span>
+        )}
       </>
     );
 

@@ -175,7 +175,7 @@ function SourceTable({ filter }: { filter: string }) {
           "State",
           wideOnly("Kind"),
           wideText("Reads"),
-          wideOnly("Node"),
+          "Node",
           secondary("Interval"),
           secondary("Targets"),
           secondary("Series"),
