@@ -21,20 +21,20 @@ function hoursAgo(from, to) {
 
 /** Each entry is [name, route, width, height, theme, whether it uses the large cluster]. */
 const HEALTHY_SHOTS = [
-  ["why", `#/node/replay-busy-compute?${hoursAgo(9.5, 7)}`, 1440, 1000, "light", false],
-  ["overview-large", "#/", 1440, 760, "dark", true],
+  ["why", `#/node/replay-busy-compute?${hoursAgo(9.5, 7)}`, 1440, 1026, "light", false],
+  ["overview-large", "#/", 1440, 774, "dark", true],
   ["nodes-large", "#/nodes", 1440, 560, "light", true],
-  ["node", "#/node/replay-file-server", 1440, 880, "dark", false],
+  ["node", "#/node/replay-file-server", 1440, 984, "dark", false],
   ["dashboard", "#/dashboards/example?last=120", 1440, 660, "light", false],
   ["gpus", "#/gpus?last=120", 1440, 420, "dark", false],
   ["alerts", "#/alerts", 1440, 660, "light", false],
   ["which", "#/which?n=2&cpus=1&mem=8G", 1440, 620, "light", false],
-  ["ports", "#/targets/example-switch", 1440, 502, "light", false],
+  ["ports", "#/targets/example-switch", 1440, 544, "light", false],
   ["zones", "#/zones", 1440, 666, "light", false],
 ];
 /** These are taken while the self-probes of one node fail. */
 const FAILING_SHOTS = [
-  ["overview", "#/", 1440, 750, "dark", false],
+  ["overview", "#/", 1440, 628, "dark", false],
   ["failing", "#/node/here-2", 1440, 292, "light", false],
   ["phone", "#/", 390, 844, "dark", false],
 ];
