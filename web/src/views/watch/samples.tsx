@@ -3,7 +3,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { useSubscription } from "../../api/endpoints";
 import { Prose, Spark } from "../../components";
-import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
+import { DataTable, numeric, secondary, wrapped } from "../../components/data-table";
 import { labelText, shortName } from "../../series";
 import * as u from "../../units";
 import type { Definition } from "./definition";
@@ -51,7 +51,7 @@ export function Samples({ definition }: { definition: Definition }) {
           "Node",
           wrapped("Series"),
           numeric("Value"),
-          wideOnly(`Last ${VALUES_MAX} samples`),
+          `Last ${VALUES_MAX} samples`,
           secondary("Received"),
         ]}
         rows={rows.map(([, row]) => cells(row))}
