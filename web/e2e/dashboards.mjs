@@ -35,6 +35,10 @@ try {
   demo.nodes.get("here-1").signal("SIGKILL");
   await viewer.page.reload();
   await viewer.page.locator(".group-warnings", { hasText: "here-1" }).waitFor();
+  await viewer.page
+    .locator("figure .panel-warnings > button", { hasText: "here-1" })
+    .first()
+    .waitFor();
   await checkSaved(viewer.page);
   await checkMarker(viewer.page, other);
   assert.deepEqual(viewer.violations, { externalRequests: [], errors: [] });

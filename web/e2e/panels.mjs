@@ -68,6 +68,11 @@ const FILE = {
         },
       },
     ),
+    panel("timeseries", "Shifted with a long title", [{ expr: "vector(3)", legendFormat: "x" }], {
+      timeFrom: "5m",
+      timeShift: "1m",
+      options: { legend: { calcs: ["lastNotNull"] } },
+    }),
     panel("stat", "Trend", [{ expr: "vector(1)" }], { transformations: [{ id: "regression" }] }),
     panel("text", "Help", [], {
       options: {
@@ -122,11 +127,15 @@ async function checkImported(page) {
     "Power of Fast": /^271$/,
     Drained: /^host cn07$/,
     Axes: /^used 2 KiB share \(right axis\) 5%$/,
+    "Shifted with a long title": /^Last 5 minutes, 1m earlier x last 3$/,
     Trend: /^Cannot be shown: the transformation "regression" is not supported\.$/,
     Help: /^⚠ Images.* left out\. Call us now !$/,
   }))
     await shows(page, name, expected);
 
+  const shifted = figure(page, "Shifted with a long title");
+  assert.equal((await shifted.locator(".chart-legend").textContent()).match(/last/g).length, 1);
+  assert.ok(await shifted.locator(".chart-range").evaluate((e) => e.scrollWidth <= e.clientWidth));
   assert.match(await figure(page, "Site").locator(".stat").getAttribute("style"), /--hot/);
   assert.equal(
     (await figure(page, "Help").locator(".chart-text").innerHTML()).replace(/\s+/g, " ").trim(),

@@ -113,6 +113,7 @@ export function LivePanel(props: {
       elementRef={element}
       panel={{ ...panel, title, text }}
       loaded={{ ...loaded, warnings }}
+      sharedWarnings={loaded.warnings.filter((text) => !warnings.includes(text))}
       hidden={hidden}
     >
       {props.children}
@@ -134,13 +135,16 @@ function stateOf(panel: Panel, { frame, error, isOutdated }: Loaded) {
 export function PanelBox(props: {
   panel: Panel;
   loaded: Loaded;
+  /** Further warnings, which the page spells out. The panel shows only the symbol for them. */
+  sharedWarnings?: string[];
   hidden?: boolean;
   elementRef?: { current: HTMLElement | null };
   children?: ComponentChildren;
 }) {
   const { panel } = props;
   const { frame, error, rangeLabel, ended } = props.loaded;
-  const warnings = [...props.loaded.warnings, ...(panel.notes ?? []).map(sentence)];
+  const own = [...props.loaded.warnings, ...(panel.notes ?? []).map(sentence)];
+  const warnings = [...own, ...(props.sharedWarnings ?? [])];
   const type = panel.type ?? "timeseries";
   const View = PANEL_TYPES[type].view;
   const width = panel.width ?? DEFAULT_WIDTH;
@@ -165,13 +169,12 @@ export function PanelBox(props: {
             {panel.title}
           </span>
         )}
-        {rangeLabel && (
-          <small class="chart-range dim" title={rangeLabel}>
-            {rangeLabel}
-          </small>
-        )}
+        {rangeLabel && <small class="chart-range dim">{rangeLabel}</small>}
         {warnings.length > 0 && (
-          <Warnings warnings={warnings} hasRoom={height >= WARNING_LINE_HEIGHT_MIN} />
+          <Warnings
+            warnings={warnings}
+            hasRoom={own.length > 0 && height >= WARNING_LINE_HEIGHT_MIN}
+          />
         )}
       </figcaption>
       {error && (

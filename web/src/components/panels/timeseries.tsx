@@ -26,6 +26,8 @@ const WHOLE_STEPS = Array.from({ length: 18 }, (_, i) => [1, 2, 5].map((n) => n 
 /** uPlot's number for that kind of scale. */
 const LOGARITHMIC = 3;
 const AXIS_CHARACTER_PIXELS = 6.5;
+/** Starts the column of a legend that has the last value. */
+const LAST = "last ";
 
 /** A line with its CSS colour and its axis. */
 type Drawn = Line & { css: string; axis: Axis };
@@ -68,6 +70,21 @@ export function TimeSeries({ panel, frame }: ViewProps) {
   };
   const textAt = (line: Line, index: number) => format(valueAt(line.values, index), line, panel);
   const end = frame.times.length - 1;
+  // The last value and the one under the cursor share the final column.
+  const valuesOf = (line: Line) => {
+    const columns = columnsOf(line);
+    const last = columns.find((text) => text.startsWith(LAST));
+    const isLabelled = hasColumns && hover == null;
+    return (
+      <>
+        {columns.map((text) => text !== last && <small key={text}>{text}</small>)}
+        <b>
+          {isLabelled && <span>{LAST}</span>}
+          {isLabelled && last ? last.slice(LAST.length) : textAt(line, hover ?? end)}
+        </b>
+      </>
+    );
+  };
   const summary = all.map((line) => `${line.name} ${textAt(line, end)}`).join(", ");
   return (
     <>
@@ -87,10 +104,7 @@ export function TimeSeries({ panel, frame }: ViewProps) {
                   {line.name}
                   {sideOf(line)}
                 </span>
-                {columnsOf(line).map((text) => (
-                  <small key={text}>{text}</small>
-                ))}
-                <b>{textAt(line, hover ?? end)}</b>
+                {valuesOf(line)}
               </button>
             </li>
           ))}
