@@ -47,6 +47,7 @@ try {
     await checkFilters(near, far);
     await checkFailedRepetition();
     await checkLostNode(near, far);
+    await checkLostDaemon(near);
   });
 } finally {
   await browser.close();
@@ -169,6 +170,9 @@ async function checkLostNode(near, far) {
       return new Uint32Array(data.buffer).includes(red);
     }, RED),
   );
+  await see(".rows .offline s", "%");
+  await page.setViewportSize({ width: 390, height: 900 });
+  await see(".rows .offline th", /\d s old/);
   await checkLayouts("lost", page.locator(".totals-gaps"));
 
   assert.match(await near.run("top", "--once"), /▲ far {2}zone unreachable for/);
@@ -189,6 +193,14 @@ async function checkLostNode(near, far) {
   await see(".node-head", "alive for");
   await page.getByRole("img", { name: /^CPU: busy/ }).waitFor();
   await banner.waitFor({ state: "detached" });
+}
+
+async function checkLostDaemon(near) {
+  await visit("nodes");
+  await see(".totals", /^● 2 up/);
+  near.kill();
+  await see(".totals .outdated", "Last known");
+  await checkLayouts("disconnected", page.locator(".banner"));
 }
 
 /** Checks that `essential` is on the screen of a phone, and that the page is accessible. */

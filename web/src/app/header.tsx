@@ -187,8 +187,10 @@ function Totals() {
   const s = t.states;
   const { bound, listedBound, upBound } = t;
   const others = (["suspect", "stale", "down", "stopped", "off"] as const).filter((k) => s[k] > 0);
+  const isCurrent = !["stalled", "lost"].includes(connection.value.state);
   return (
     <div class="totals" role="group" aria-label="Cluster totals" title={t.gaps.join(" ")}>
+      {!isCurrent && <span class="outdated warn">Last known:</span>}
       <span>
         <span class="state-alive" aria-hidden="true">
           ●

@@ -245,8 +245,13 @@ export const COLUMNS: Column[] = [
     u.bytes,
   ),
   {
-    ...ratioColumn("health", "Health", "Health score from the node's self-probes", true, 195, (n) =>
-      n.vital("health"),
+    ...ratioColumn(
+      "health",
+      "Health",
+      "Health score from the node's self-probes",
+      true,
+      195,
+      (n) => (n.up ? n.vital("health") : null),
     ),
     level: (n) => {
       const h = n.vital("health");

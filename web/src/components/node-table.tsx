@@ -295,6 +295,7 @@ interface RowProps {
 function Row({ node, index, columns, selected, star, sparks }: RowProps) {
   void tick.value;
   const { id } = node.view;
+  const withAge = !node.up && node.age() !== null && !columns.some((c) => c.name === "age");
   return (
     <tr
       id={`row-${id}`}
@@ -303,7 +304,7 @@ function Row({ node, index, columns, selected, star, sparks }: RowProps) {
       onClick={(e) => void ((e.target as Element).closest("a") || navigate(nodeUrl(id)))}
     >
       {columns.map((c) => (
-        <Cell key={c.name} node={node} column={c} star={star} sparks={sparks} />
+        <Cell key={c.name} node={node} column={c} star={star} sparks={sparks} withAge={withAge} />
       ))}
     </tr>
   );
@@ -327,17 +328,22 @@ export function NodeMark({ node }: { node: Node }) {
 
 const TEXT_COLUMNS = new Set(["name", "state", "zone", "version", "address", "source", "id"]);
 const numeric = (c: Column) => !TEXT_COLUMNS.has(c.name);
+/** Returns whether a column's value holds only at the time of its measurement. */
+const isMeasured = (c: Column) => numeric(c) && !c.clock && c.name !== "cpus";
 
 function Cell({
   node,
   column,
   star,
   sparks,
+  withAge,
 }: {
   node: Node;
   column: Column;
   star: boolean;
   sparks: boolean;
+  /** Whether the age of the values follows the node's name. */
+  withAge: boolean;
 }) {
   if (column.name === "name")
     return (
@@ -351,6 +357,11 @@ function Cell({
           ) : null}
         </span>
         <NodeMark node={node} /> <a href={nodeUrl(node.view.id)}>{node.view.name}</a>
+        {withAge && (
+          <small class="row-age">
+            <Age node={node} /> old
+          </small>
+        )}
       </th>
     );
   if (column.name === "state" && node.view.state === "alive" && node.view.drained)
@@ -363,6 +374,12 @@ function Cell({
     return (
       <td class="number">
         <Age node={node} />
+      </td>
+    );
+  if (!node.up && isMeasured(column) && column.value(node) !== null)
+    return (
+      <td class="number" title="The last known value, which is not current">
+        <s>{column.text(node)}</s>
       </td>
     );
   const heat = columnTrouble(column, node) ?? "";
