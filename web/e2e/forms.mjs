@@ -55,6 +55,7 @@ try {
     importedReceiverKeepsItsSecret,
     importedRuleReachesThePager,
     ruleKeepsAnotherPersonsChange,
+    silenceShowsItsMatchers,
     silenceIsCheckedLikeTheCommand,
     receiverKeepsAnotherPersonsChange,
     removedReceiverDiscards,
@@ -156,6 +157,14 @@ async function ruleKeepsAnotherPersonsChange() {
   await shows("Saved the rule oom-kill.");
   const rule = await listed("rule", "oom-kill");
   assert.deepEqual([rule.for, rule.advice], [120, "Ask Ann"]);
+}
+
+async function silenceShowsItsMatchers() {
+  await go("alerts?filter=alertname%3DAlways severity%3Dcritical");
+  await page.locator(".alert-row", { hasText: "It always fires" }).getByText("Silence").click();
+  const matchers = page.locator(".silence-matchers code", { hasNotText: /severity|team|rack/ });
+  assert.match(await matchers.innerText(), /alertname="Always"/);
+  await checkLayouts("matchers", matchers);
 }
 
 async function silenceIsCheckedLikeTheCommand() {

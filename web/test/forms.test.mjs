@@ -8,7 +8,9 @@ const { ruleFields, ruleRequest, withLabels, withSeverity } = await load(
   "../src/views/alerts/rule-fields.ts",
 );
 const { receiverFields, receiverRequest } = await load("../src/views/alerts/receiver-fields.ts");
-const { stateOf } = await load("../src/views/alerts/rule-state.ts");
+const { describeSeverity, identifyingLabels, stateOf } = await load(
+  "../src/views/alerts/rule-state.ts",
+);
 const { matcher } = await load("../src/views/alerts/filter.ts");
 const { editedPanel, lacksQuery, NEW_PANEL } = await load("../src/views/dashboards/panel-edits.ts");
 const { nameFrom } = await load("../src/views/dashboards/name.ts");
@@ -189,6 +191,29 @@ test("rules that share a name do not claim each other's alerts", () => {
   const texts = (...rules) => rules.map((one) => stateOf(one, rules, alerts).text);
   assert.deepEqual(texts(rule(labels), rule({ window: "6h" })), ["1 firing", "inactive"]);
   assert.deepEqual(texts(rule(labels), rule(labels)), ["≤ 1 firing", "≤ 1 firing"]);
+});
+
+test("a silence leaves out a rule's fixed labels, unless they tell alerts apart", () => {
+  const rule = (severity) => ({
+    name: "Full",
+    severity,
+    enabled: true,
+    labels: { team: "ops", disk: "{{ $labels.device }}" },
+  });
+  const own = { alertname: "Full", instance: "n1", disk: "sda" };
+  const alert = { name: "Full", labels: { ...own, severity: "warning", team: "ops" } };
+  const labels = (rules, ...others) => identifyingLabels(alert, rules, [alert, ...others]);
+  assert.deepEqual(labels([rule("warning")]), own);
+  assert.deepEqual(labels([rule("warning"), rule("critical")]), { ...own, severity: "warning" });
+  assert.deepEqual(labels([]), alert.labels);
+  assert.deepEqual(labels([rule("warning")], { labels: { ...own, team: "db" } }), alert.labels);
+});
+
+test("a severity comes with its label if that differs", () => {
+  const text = (labels) => describeSeverity({ severity: "critical", labels });
+  assert.equal(text({ severity: "page" }), "critical (severity=page)");
+  assert.equal(text({ severity: "critical" }), "critical");
+  assert.equal(text({}), "critical");
 });
 
 test("a matcher is written with Alertmanager's escapes", () => {

@@ -5,7 +5,7 @@ import { daemonTime } from "../../api/client";
 import { useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import type { Alert } from "../../api/types";
-import { diagnosisUrl, needsAttention, runbookUrl, webUrl } from "../../cluster/alerts";
+import { diagnosisUrl, firing, needsAttention, runbookUrl, webUrl } from "../../cluster/alerts";
 import { LEVELS } from "../../cluster/problems";
 import { collator } from "../../cluster/store";
 import { Prose, Status, Unanswered } from "../../components";
@@ -14,6 +14,7 @@ import * as u from "../../units";
 import { chartUrl, type Labels, REFRESH_MS, type Rule, storyUrl } from "./api";
 import { matcher } from "./filter";
 import { type Outcome, OutcomeNote, useSettled } from "./form";
+import { describeSeverity, identifyingLabels } from "./rule-state";
 import { SilenceForm } from "./silences";
 
 const TYPING_PAUSE_MS = 250;
@@ -25,8 +26,7 @@ const OPEN_MAX = 6;
 const NODES_MAX = 5;
 /** The daemon shortens a long query in a message, so only this much is compared. */
 const QUERY_START_LENGTH = 40;
-/** These are shown in another place than the list of labels or annotations. */
-const HEADING_LABELS = ["alertname", "severity"];
+/** These are shown in another place than the list of annotations. */
 const HEADING_ANNOTATIONS = ["runbook_url", "runbook"];
 
 function setParameter(name: string, value: string) {
@@ -122,11 +122,11 @@ function group(alerts: Alert[], label: string): [string, Alert[]][] {
 
 function describeCounts(alerts: Alert[], omitted: number): string {
   const pending = alerts.filter(({ state }) => state === "pending").length;
-  const firing = alerts.filter(needsAttention).length;
+  const active = alerts.filter(needsAttention).length;
   const counts = {
-    firing,
+    firing: active,
     pending,
-    muted: alerts.length - firing - pending,
+    muted: alerts.length - active - pending,
     "filtered out": omitted,
   };
   const known = Object.entries(counts).filter(([, count]) => count > 0);
@@ -204,7 +204,7 @@ function Row({ alert, rules }: { alert: Alert; rules: Rule[] }) {
   const node = !(headline ?? alert.message).includes(alert.node) && alert.node;
   const facts = [
     node,
-    alert.severity,
+    describeSeverity(alert),
     alert.name,
     alert.state,
     `began ${age} ago`,
@@ -221,10 +221,15 @@ function Row({ alert, rules }: { alert: Alert; rules: Rule[] }) {
           <summary>{facts.filter(Boolean).join(" · ")} · labels and details</summary>
           {headline && <p class="code dim">{alert.message}</p>}
           <Annotations alert={alert} />
-          <LabelButtons labels={alert.labels} />
+          <LabelButtons alert={alert} />
           <Evidence alert={alert} />
         </details>
-        {silencing && <SilenceForm labels={alert.labels} onDone={onSilenced} />}
+        {silencing && (
+          <SilenceForm
+            labels={identifyingLabels(alert, rules, firing.value.alerts ?? [])}
+            onDone={onSilenced}
+          />
+        )}
         {outcome && <OutcomeNote outcome={outcome} />}
       </div>
       <div class="alert-buttons">
@@ -270,12 +275,14 @@ function Annotations({ alert }: { alert: Alert }) {
   );
 }
 
-function LabelButtons({ labels }: { labels: Labels }) {
+function LabelButtons({ alert }: { alert: Alert }) {
   const narrow = (term: string) => {
     if (!currentFilter().includes(term))
       setParameter("filter", `${currentFilter()} ${term}`.trim());
   };
-  const shown = Object.entries(labels).filter(([name]) => !HEADING_LABELS.includes(name));
+  const shown = Object.entries(alert.labels).filter(
+    ([name, value]) => name !== "alertname" && !(name === "severity" && value === alert.severity),
+  );
   return (
     <p class="alert-labels">
       {shown.map(([name, value]) => (

@@ -2,7 +2,7 @@
 
 import type { Alert } from "../../api/types";
 import * as u from "../../units";
-import type { Rule } from "./api";
+import type { Labels, Rule } from "./api";
 
 export const alertName = (rule: Rule) => rule.alert_name ?? rule.name;
 
@@ -23,6 +23,29 @@ function fits(rule: Rule, { labels, relabelled, severity }: Alert): boolean {
   const hasSeverity = rule.labels?.severity?.includes("{{") || severity === rule.severity;
   return hasSeverity && fixedLabels(rule).every(hasLabel);
 }
+
+/**
+ * Returns the labels for a silence of one alert. It leaves out those that every rule of that name
+ * sets to the same value, because they identify nothing and an edit of the rule can change them.
+ */
+export function identifyingLabels(alert: Alert, rules: Rule[], alerts: Alert[]): Labels {
+  const fixed = rules
+    .filter((rule) => rule.enabled && !rule.record && alertName(rule) === alert.name)
+    .map((rule) => new Map(Object.entries({ severity: rule.severity, ...rule.labels })));
+  const isFixed = ([name, value]: [string, string]) =>
+    name !== "alertname" && fixed.length > 0 && fixed.every((one) => one.get(name) === value);
+  const all = Object.entries(alert.labels);
+  const kept = all.filter((label) => !isFixed(label));
+  const selected = (matchers: typeof all) =>
+    alerts.filter(({ labels }) => matchers.every(([name, value]) => labels[name] === value)).length;
+  return selected(kept) > selected(all) ? alert.labels : Object.fromEntries(kept);
+}
+
+/** Returns an alert's severity, and the label that filters and routes see if that differs. */
+export const describeSeverity = ({ severity, labels }: Alert) =>
+  (labels.severity ?? severity) === severity
+    ? severity
+    : `${severity} (severity=${labels.severity})`;
 
 /** `alerts` is undefined while they are unknown. A lower rank needs more attention. */
 export function stateOf(rule: Rule, rules: Rule[], alerts: Alert[] | undefined) {

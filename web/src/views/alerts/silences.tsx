@@ -74,12 +74,13 @@ export function SilenceForm(props: { labels?: Labels; onDone: (outcome: Outcome)
   const { labels, onDone } = props;
   const { run, busy, error } = useAction();
   const [when, setWhen] = useState("now");
+  const given = labels && Object.entries(labels).map((pair) => matcher(...pair));
   const submit = async (form: HTMLFormElement) => {
     const data = new FormData(form);
     const field = (name: string) => ((data.get(name) as string | null) ?? "").trim();
     const nodes = field("nodes") || null;
-    const { match, warnings } = labels
-      ? { match: Object.entries(labels).map((pair) => matcher(...pair)), warnings: [] }
+    const { match, warnings } = given
+      ? { match: given, warnings: [] }
       : await query("alerts/matchers", {
           rule: field("rule") || null,
           match: field("matchers"),
@@ -103,7 +104,11 @@ export function SilenceForm(props: { labels?: Labels; onDone: (outcome: Outcome)
         void run(() => submit(event.currentTarget));
       }}
     >
-      {!labels && (
+      {given ? (
+        <p class="whole silence-matchers">
+          Silences the alerts that match <code>{given.join(", ")}</code>
+        </p>
+      ) : (
         <>
           <label>
             Rule <input name="rule" placeholder="any, or disk-*" />
