@@ -47,6 +47,8 @@ async function checkReasons(page, byModel, byMemory) {
   await page.goto(url);
   await page.getByRole("navigation", { name: "Sections" }).getByText("Jobs & GPUs").click();
   await page.getByRole("row", { name: /by-memory.*2nd.*40.0 GiB free/ }).waitFor();
+  const waiting = page.getByRole("row", { name: /by-memory/ });
+  assert.doesNotMatch(await waiting.innerText(), /\d\d:\d\d/, "a waiting job has no start");
   await checkLayouts(page, "list", page.getByText("40.0 GiB free"));
 
   await page.getByRole("link", { name: byModel }).click();

@@ -141,6 +141,8 @@ function UserLink({ user }: { user: string }) {
 const hours = (seconds: number) => u.number(seconds / 3600);
 const detailOf = ({ detail, state }: Job) => (detail === state ? "" : (detail ?? ""));
 const nodesOf = (job: Job) => (job.launch ? job.launch.nodes : u.count(job.nodes, "node"));
+/** Until a job has a node, its `start` is the time of its submission. */
+const hasStarted = (job: Job) => job.state !== "waiting" && !!(nodesOf(job) || job.nodes);
 
 const Name = ({ job }: { job: Job }) => (
   <>
@@ -156,7 +158,7 @@ function cells(job: Job) {
     <Prose text={detailOf(job)} />,
     nodesOf(job) || u.DASH,
     formatRequest(job.launch?.request) || u.DASH,
-    u.localTime(job.start),
+    hasStarted(job) ? u.localTime(job.start) : u.DASH,
     formatTime(job),
     <Usage used={job.cpu_seconds} limit={job.allocated_cpu_seconds} format={hours} />,
     u.optional(job.memory_peak, u.bytes),
