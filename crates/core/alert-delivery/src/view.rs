@@ -91,6 +91,21 @@ impl<'a> View<'a> {
         is_listed(episode.id.origin) && member.is_none_or(|sighting| is_listed(sighting.node))
     }
 
+    /// Returns whether an episode has the labels of an older version of its rule. Once its alert has moved to another
+    /// node, its origin no longer revises it, and only that node's episode says what is muted or sent where.
+    pub(crate) fn is_superseded(&self, log: &Log, episode: &Episode) -> bool {
+        let is_observed = |one: &Episode| one.is_observed && self.is_up(one.id.origin);
+        let mut others = log.episodes_of(&episode.alert.id).map(|item| &item.value);
+        !is_observed(episode)
+            && others.any(|other| {
+                let (old, new) = (&episode.alert, &other.alert);
+                other.is_open()
+                    && is_observed(other)
+                    && !other.is_provisional()
+                    && (old.severity, &old.labels) != (new.severity, &new.labels)
+            })
+    }
+
     /// Returns a rule's alert as silences and receivers see it, with external labels and relabelled.
     pub(crate) fn outgoing(&self, alert: &Arc<Alert>) -> Arc<Alert> {
         let site = &self.policy.site_labels;
@@ -147,6 +162,7 @@ impl<'a> View<'a> {
                     && !episode.is_hearsay()
                     && !self.revoked.contains(&episode.id.origin)
                     && self.may_inhibit(episode)
+                    && !self.is_superseded(log, episode)
             });
         Inhibitions::new(self.policy, sources.map(|episode| &*episode.alert))
     }

@@ -71,6 +71,7 @@ pub(super) fn list(
         let is_wanted = episode.id.origin == view.me() || !is_local;
         if is_wanted
             && episode.is_open()
+            && !view.is_superseded(&delivery.log, episode)
             && (episode.kind != Kind::Member || agrees_with_table(view, episode))
         {
             let mut alert = Alert::clone(&episode.alert);

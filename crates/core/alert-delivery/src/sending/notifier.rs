@@ -695,7 +695,7 @@ fn reason_to_send(notice: &Notice, log: &Log, receiver: &str, alert: &str) -> &'
     } else if !notice.is_announced {
         "this node knows of no earlier message"
     } else if certainty == Some(Certainty::Confirmed) {
-        "a reminder is due"
+        "a reminder is due, or it has become more severe"
     } else {
         "an earlier message may not have arrived"
     }

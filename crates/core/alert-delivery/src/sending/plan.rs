@@ -378,8 +378,11 @@ impl<'a> Planner<'a, '_> {
         });
 
         match (candidate, current) {
-            (Some(episode), Some(_))
-                if records.is_confirmed() && !self.is_reminder_due(records, episode) => {}
+            // A receiver hears again of an alert whose rule has become more severe.
+            (Some(episode), Some(told))
+                if records.is_confirmed()
+                    && episode.alert.severity <= told.alert.severity
+                    && !self.is_reminder_due(records, episode) => {}
             (Some(episode), _) => plan.notices.push(Notice {
                 episode: Episode {
                     fired: self.first_fired(episode),
@@ -438,6 +441,7 @@ impl<'a> Planner<'a, '_> {
             && (self.view.is_up(origin) || self.links.has_followed(origin))
             && self.view.is_listed(episode)
             && !self.may_be_over(records, episode)
+            && !self.view.is_superseded(self.log, episode)
             && self.view.muting(episode).is_none()
             && !self.is_inhibited(episode)
     }

@@ -2,6 +2,7 @@ use super::*;
 use crate::settings::silence::Silence;
 use crate::testing::{ALERT, RECEIVER, Site, at, fired, node};
 use peermon_alert_rules::query::episode_id::StartId;
+use peermon_api::AlertSeverity;
 
 /// What `n1` knows when it plans, 1,000 s into the test.
 #[derive(Default)]
@@ -280,4 +281,30 @@ fn silence_and_revocation_stop_pages_but_not_resolutions() {
         revoked(announced([fired(2, 10).until(50)])),
         "resolve 10..50",
     );
+}
+
+fn with_severity(mut episode: Episode, severity: AlertSeverity) -> Episode {
+    Arc::make_mut(&mut episode.alert).severity = severity;
+    episode
+}
+
+#[test]
+fn receiver_hears_again_of_an_alert_that_has_become_more_severe() {
+    let told = || with_severity(fired(2, 10), AlertSeverity::Warning).unobserved();
+    let now = |severity| with_severity(fired(3, 20), severity);
+    check(
+        announced([told(), now(AlertSeverity::Critical)]),
+        "repeat 10",
+    );
+    check(announced([told(), now(AlertSeverity::Warning)]), "");
+    check(announced([told(), now(AlertSeverity::Info)]), "");
+}
+
+#[test]
+fn former_evaluator_s_labels_do_not_unmute_an_alert() {
+    let former = with_severity(fired(2, 10), AlertSeverity::Warning).unobserved();
+    let mut present = with_severity(fired(3, 20), AlertSeverity::Critical);
+    Arc::make_mut(&mut present.alert).suppressed = Some("muted".into());
+    check(unannounced([former.clone()]), "announce 10");
+    check(unannounced([former, present]), "");
 }
