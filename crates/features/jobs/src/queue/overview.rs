@@ -84,7 +84,11 @@ fn to_waiting_job(ticket: &Ticket, place: u32, obstacles: &Obstacles) -> Waiting
     };
     let is_limited =
         !query.conditions.is_empty() || !query.label.is_empty() || query.zone.is_some();
-    let choice = if is_limited { " of its choice" } else { "" };
+    let choice = if is_limited {
+        " among those selected"
+    } else {
+        ""
+    };
     let request = describe_request(launch.request, query);
     let needs = format!("{request} on {nodes}{choice}");
 
