@@ -4,6 +4,7 @@ use crate::within;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use peermon_agent::SnapshotService;
+use peermon_api::{AlertList, Error, ListAlerts};
 use peermon_http::{Backend, Config, Server};
 use peermon_model::{
     Facts, Incarnation, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
@@ -62,6 +63,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let router = Arc::new(peermon_runtime::Router::default());
     peermon_runtime::serve_table(&router, service.service());
     peermon_runtime::serve_problems(&router, service.service());
+    router.call(&(), |(), _, _: ListAlerts| async {
+        Ok::<_, Error>(AlertList::default())
+    });
     let backend = Backend {
         memory: Default::default(),
         service: service.service(),
