@@ -120,9 +120,10 @@ fn variables_reach_only_the_job_and_no_arguments() {
         let output = shell(env, &format!("{start} -- {search}"))?;
         assert_eq!(output, "s3cret-value\n");
 
-        let on_terminal =
-            "KEY=1 script -qec \"peermon run -q --env KEY -- 'tty; printenv KEY'\" log";
-        let output = shell(env, on_terminal)?;
+        // At the end of its input, `script` would type a key. This pipe has no end.
+        shell(env, "mkfifo keys")?;
+        let run = "peermon run -q --env KEY -- 'tty; printenv KEY'";
+        let output = shell(env, &format!("KEY=1 script -qec \"{run}\" log 0<> keys"))?;
         ensure!(
             output.contains("/dev/pts") && output.ends_with("\n1\r\n"),
             "{output:?}"
