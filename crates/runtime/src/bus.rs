@@ -1,13 +1,15 @@
 //! The sample bus: a bounded registry of series, their latest values, and delivery to consumers.
 
-mod id_map;
+mod frame;
 mod queue;
 mod quota;
 mod registry;
 
+pub use frame::Frame;
 pub use queue::BatchReceiver;
 pub use quota::Share;
 
+use crate::{Alias, Position};
 use parking_lot::Mutex;
 use peermon_api::Error;
 use peermon_model::Principal;
@@ -217,6 +219,21 @@ impl Bus {
         Ok(series)
     }
 
+    /// Lets [`Bus::recall`] find a series until it ends, or gets another alias.
+    pub fn set_alias(&self, id: SeriesId, alias: Alias) {
+        self.registry.lock().set_alias(id, alias);
+    }
+
+    /// Has the effect of registering the series with this alias again. Returns it and the time of its latest sample, or
+    /// `None` if no live series has the alias.
+    pub fn recall(
+        &self,
+        alias: Alias,
+        ttl: Duration,
+    ) -> Option<(Arc<Series>, Option<peermon_model::Timestamp>)> {
+        self.registry.lock().recall(alias, ttl, self.now())
+    }
+
     /// Charges a target for having `count` series, whose keys and help texts take `bytes`, before it
     /// collects and registers them. That includes those it has, and replaces its previous reservation.
     ///
@@ -241,28 +258,49 @@ impl Bus {
     /// the millisecond, and a [`Point::end`] removes its series.
     ///
     /// Returns the samples that were not published because their series had already ended.
-    pub fn publish(&self, mut points: Vec<Point>) -> Vec<Point> {
+    pub fn publish(&self, points: Vec<Point>) -> Vec<Point> {
+        self.publish_batch(&mut points.into())
+    }
+
+    /// Like [`Bus::publish`], for the samples of a frame, which is then ready for the next ones.
+    pub fn publish_frame(&self, frame: &mut Frame) -> Vec<Point> {
+        let mut batch = frame.take_batch();
+        let refused = self.publish_batch(&mut batch);
+        frame.set_layout(batch);
+        refused
+    }
+
+    /// Leaves in `batch` what the consumers get.
+    fn publish_batch(&self, batch: &mut Batch) -> Vec<Point> {
         let mut registry = self.registry.lock();
         let now = self.now();
+        let mut position = Position::default();
         let mut refused = Vec::new();
-        points.retain_mut(|point| {
+        let mut omitted = Vec::new();
+        for (index, point) in Arc::make_mut(batch).iter_mut().enumerate() {
             point.time = point.time.whole_millis();
             if point.is_end() {
-                return registry.remove(point.series.id, now).is_some();
-            }
-            let is_live = registry.record(point, now);
-            if !is_live {
+                if registry.remove(point.series.id, now).is_none() {
+                    omitted.push(index);
+                }
+            } else if !registry.record(point, &mut position, now) {
                 refused.push(point.clone());
+                omitted.push(index);
             }
-            is_live
-        });
-        self.queue.lock().send(points.into());
+        }
+
+        if !omitted.is_empty() {
+            let kept = (0..batch.len()).filter(|index| omitted.binary_search(index).is_err());
+            *batch = kept.map(|index| batch[index].clone()).collect();
+        }
+        self.queue.lock().send(Arc::clone(batch));
         refused
     }
 
     /// Makes a sample that an earlier run has published the latest one of its series. Consumers do not get it again.
     pub fn restore(&self, point: &Point) {
-        self.registry.lock().record(point, self.now());
+        let mut registry = self.registry.lock();
+        registry.record(point, &mut Position::default(), self.now());
     }
 
     /// Returns how long a series lasts without another sample, unless it has ended.

@@ -9,6 +9,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+mod alias;
 mod bus;
 mod clock;
 mod context;
@@ -22,6 +23,7 @@ mod node_problems;
 mod nodes;
 mod offload;
 pub mod panic;
+mod position;
 mod problems;
 mod pull;
 mod readers;
@@ -38,8 +40,10 @@ pub mod testing;
 mod tick;
 mod tolerant;
 
+pub use alias::{Alias, Aliases};
 pub use bus::{
-    Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, SeriesSpec, Share,
+    Batch, BatchReceiver, Bus, Demand, DemandGuard, FastRound, FastSampling, Frame, SeriesSpec,
+    Share,
 };
 pub use clock::{now, system_time};
 pub use context::{CLOCK_LEAD_MAX, Context, FINISH_TIMEOUT, ReceiverReach};
@@ -54,6 +58,7 @@ pub use nodes::{NodeSelector, Selection, allowed_nodes, is_live, live_peers};
 pub use peermon_localfile::{rename_durably, write_durably, write_durably_with};
 pub use peermon_model::memory::Reservation;
 pub use peermon_settings::{Authority, Draft, Edit, SilencePlace, secrets};
+pub use position::Position;
 pub use pull::{Pulled, Puller, Source as PullSource};
 pub use readers::Readers;
 pub use requester::requester;

@@ -3,7 +3,8 @@
 use peermon_api::Error;
 use peermon_model::Principal;
 use peermon_model::{Kind, Point, Selector, SeriesKey, Timestamp, Unit};
-use peermon_runtime::{Bus, Demand, SeriesSpec};
+use peermon_runtime::{Alias, Bus, Demand, Frame, SeriesSpec};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 use std::time::Duration;
 use tokio::sync::broadcast::error::TryRecvError;
@@ -254,4 +255,85 @@ fn small_producers_have_room_in_a_pool_that_has_shrunk_below_a_flood() {
     assert_eq!(flood(1000..1001), 0);
     assert_eq!(register(&bus, ("root", 1000), 0..100, 0), 100);
     assert!((500..1000).contains(&register(&bus, ("source:late", 150_000), 0..5000, 0)));
+}
+
+#[test]
+fn alias_lasts_as_long_as_its_series() -> Result<(), Error> {
+    let bus = Bus::default();
+    let alias = Alias::of("a");
+    let point = publish(&bus, "ann", "a")?;
+    bus.set_alias(point.series.id, alias);
+    assert_eq!(
+        bus.recall(alias, TTL),
+        Some((point.series, Some(point.time)))
+    );
+
+    // The host displaces the series.
+    publish(&bus, "host", "a")?;
+    assert_eq!(bus.recall(alias, TTL), None);
+    Ok(())
+}
+
+#[test]
+fn frame_reuses_its_batch_unless_a_consumer_holds_it() -> Result<(), Error> {
+    let bus = Bus::default();
+    let all = [publish(&bus, "ann", "a")?, publish(&bus, "ann", "b")?];
+    let mut batches = bus.subscribe();
+    let mut frame = Frame::default();
+    let mut send = |value| {
+        for point in &all {
+            frame.push(&point.series, point.time, value);
+        }
+        bus.publish_frame(&mut frame);
+        batches.try_recv().expect("a batch")
+    };
+
+    let address = send(1.0).as_ptr();
+    let held = send(2.0);
+    assert_eq!(held.as_ptr(), address);
+    assert_eq!([send(3.0)[1].value, held[1].value], [3.0, 2.0]);
+    Ok(())
+}
+
+/// The series of each round are those of the previous one, or that with one change.
+#[test]
+fn frame_is_published_like_its_points_while_series_churn() -> Result<(), Error> {
+    let [framed, plain] = [Bus::default(), Bus::default()];
+    let [mut framed_batches, mut plain_batches] = [framed.subscribe(), plain.subscribe()];
+    let mut frame = Frame::default();
+    let mut all = Vec::new();
+    for round in 0..600_i64 {
+        let seeded = BuildHasherDefault::<DefaultHasher>::new();
+        let random = |purpose: u8, limit| seeded.hash_one((round, purpose)) as usize % limit;
+        let index = random(0, all.len().max(1));
+        let mut ending = None;
+        match random(1, 8) {
+            _ if all.len() < 3 => {
+                let spec = spec(SeriesKey::new("n0", format!("a{round}")));
+                plain.register(&Principal::Host, spec.clone())?;
+                all.insert(index, framed.register(&Principal::Host, spec)?);
+            }
+            0 => drop(all.remove(index)),
+            1 => all.swap(0, index),
+            // It stays in the list, so that the bus refuses its next samples.
+            2 => ending = Some(index),
+            _ => {}
+        }
+
+        let time = Timestamp(round * 1500);
+        let points = all.iter().enumerate().map(|(index, series)| Point {
+            series: series.clone(),
+            time,
+            value: match ending == Some(index) {
+                true => peermon_model::float::STALE,
+                false => (round * 10) as f64 + index as f64,
+            },
+        });
+        frame.extend(points.clone());
+        let found = (framed.publish_frame(&mut frame), framed_batches.try_recv());
+        let expected = (plain.publish(points.collect()), plain_batches.try_recv());
+        assert_eq!(format!("{found:?}"), format!("{expected:?}"), "{round}");
+        assert_eq!(framed.latest(|_| true), plain.latest(|_| true));
+    }
+    Ok(())
 }

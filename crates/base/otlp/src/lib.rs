@@ -5,6 +5,8 @@
 
 #![expect(missing_docs, reason = "the names are those of OTLP's `metrics.proto`")]
 
+pub use prost::bytes::Bytes;
+
 use prost::Message;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -25,8 +27,8 @@ pub enum Encoding {
     Json,
 }
 
-/// Messages in the encoding of their request.
-pub type Encoded = Vec<Vec<u8>>;
+/// Messages in the encoding of their request. In protobuf, they share its memory.
+pub type Encoded = Vec<Bytes>;
 
 impl Encoding {
     /// Reads the value of a `Content-Type` header.
@@ -49,12 +51,12 @@ impl Encoding {
     /// # Errors
     ///
     /// Returns a description of the first invalid field.
-    pub fn decode<T>(self, bytes: &[u8]) -> Result<T, String>
+    pub fn decode<T>(self, bytes: &Bytes) -> Result<T, String>
     where
         T: Message + Default + DeserializeOwned,
     {
         match self {
-            Encoding::Protobuf => T::decode(bytes).map_err(|error| error.to_string()),
+            Encoding::Protobuf => T::decode(bytes.clone()).map_err(|error| error.to_string()),
             Encoding::Json => serde_json::from_slice(bytes).map_err(|error| error.to_string()),
         }
     }
@@ -75,7 +77,7 @@ impl Encoding {
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ExportRequest {
-    #[prost(bytes = "vec", repeated, tag = "1")]
+    #[prost(bytes = "bytes", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
     pub resource_metrics: Encoded,
 }
@@ -85,7 +87,7 @@ pub struct ExportRequest {
 pub struct ResourceMetrics {
     #[prost(message, optional, tag = "1")]
     pub resource: Option<Resource>,
-    #[prost(bytes = "vec", repeated, tag = "2")]
+    #[prost(bytes = "bytes", repeated, tag = "2")]
     #[serde(deserialize_with = "encoded")]
     pub scope_metrics: Encoded,
 }
@@ -93,7 +95,7 @@ pub struct ResourceMetrics {
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Resource {
-    #[prost(bytes = "vec", repeated, tag = "1")]
+    #[prost(bytes = "bytes", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
     pub attributes: Encoded,
 }
@@ -103,7 +105,7 @@ pub struct Resource {
 pub struct ScopeMetrics {
     #[prost(message, optional, tag = "1")]
     pub scope: Option<Scope>,
-    #[prost(bytes = "vec", repeated, tag = "2")]
+    #[prost(bytes = "bytes", repeated, tag = "2")]
     #[serde(deserialize_with = "encoded")]
     pub metrics: Encoded,
     #[prost(string, tag = "3")]
@@ -117,7 +119,7 @@ pub struct Scope {
     pub name: String,
     #[prost(string, tag = "2")]
     pub version: String,
-    #[prost(bytes = "vec", repeated, tag = "3")]
+    #[prost(bytes = "bytes", repeated, tag = "3")]
     #[serde(deserialize_with = "encoded")]
     pub attributes: Encoded,
 }
@@ -146,7 +148,7 @@ pub struct Metric {
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Data {
-    #[prost(bytes = "vec", repeated, tag = "1")]
+    #[prost(bytes = "bytes", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
     pub data_points: Encoded,
     #[prost(int32, tag = "2")]
@@ -177,7 +179,7 @@ pub struct NumberPoint {
     #[prost(sfixed64, optional, tag = "6")]
     #[serde(deserialize_with = "optional_number")]
     pub as_int: Option<i64>,
-    #[prost(bytes = "vec", repeated, tag = "7")]
+    #[prost(bytes = "bytes", repeated, tag = "7")]
     #[serde(deserialize_with = "encoded")]
     pub attributes: Encoded,
     #[prost(uint32, tag = "8")]
@@ -200,7 +202,7 @@ pub struct HistogramPoint {
     #[prost(double, repeated, tag = "7")]
     #[serde(deserialize_with = "numbers")]
     pub explicit_bounds: Vec<f64>,
-    #[prost(bytes = "vec", repeated, tag = "9")]
+    #[prost(bytes = "bytes", repeated, tag = "9")]
     #[serde(deserialize_with = "encoded")]
     pub attributes: Encoded,
     #[prost(uint32, tag = "10")]
@@ -211,7 +213,7 @@ pub struct HistogramPoint {
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ExponentialPoint {
-    #[prost(bytes = "vec", repeated, tag = "1")]
+    #[prost(bytes = "bytes", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
     pub attributes: Encoded,
     #[prost(fixed64, tag = "4")]
@@ -234,10 +236,10 @@ pub struct SummaryPoint {
     #[prost(double, tag = "5")]
     #[serde(deserialize_with = "number")]
     pub sum: f64,
-    #[prost(bytes = "vec", repeated, tag = "6")]
+    #[prost(bytes = "bytes", repeated, tag = "6")]
     #[serde(deserialize_with = "encoded")]
     pub quantile_values: Encoded,
-    #[prost(bytes = "vec", repeated, tag = "7")]
+    #[prost(bytes = "bytes", repeated, tag = "7")]
     #[serde(deserialize_with = "encoded")]
     pub attributes: Encoded,
     #[prost(uint32, tag = "8")]
@@ -291,7 +293,7 @@ pub struct AnyValue {
 #[derive(Message, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Values {
-    #[prost(bytes = "vec", repeated, tag = "1")]
+    #[prost(bytes = "bytes", repeated, tag = "1")]
     #[serde(deserialize_with = "encoded")]
     pub values: Encoded,
 }
@@ -325,7 +327,8 @@ fn encoded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Encoded, D::Err
     if !list.iter().all(|message| message.get().starts_with('{')) {
         return Err(D::Error::custom("expected a list of objects"));
     }
-    Ok(list.iter().map(|message| message.get().into()).collect())
+    let copy = |message: &RawValue| Bytes::copy_from_slice(message.get().as_bytes());
+    Ok(list.into_iter().map(copy).collect())
 }
 
 /// A number, which JSON may have as a string, such as `"12"` or `"Infinity"`.

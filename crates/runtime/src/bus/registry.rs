@@ -1,16 +1,18 @@
-//! The live series of a node, indexed by ID, by name and by the time at which they may expire.
+//! The live series of a node, indexed by ID, name, alias and the time at which they may expire.
 
 use super::SeriesSpec;
-use super::id_map::IdMap;
 use super::quota::{Charge, Quotas, Share};
+use crate::{Alias, Aliases, Position};
+use indexmap::IndexMap;
 use peermon_api::Error;
 use peermon_model::Principal;
 use peermon_model::memory::Ledger;
 use peermon_model::names::{INSTANCE, NAME_LABEL, PUSHED_BY};
-use peermon_model::{Instant, Point, Selector, Series, SeriesId, SeriesKey, Timestamp};
+use peermon_model::{IdHasher, Instant, Point, Selector, Series, SeriesId, SeriesKey, Timestamp};
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::BuildHasherDefault;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +31,9 @@ type Help = Arc<Cow<'static, str>>;
 
 #[derive(Debug)]
 pub(super) struct Registry {
-    entries: IdMap<Entry>,
+    /// Mostly in the order of registration, which is that in which a producer usually publishes them.
+    entries: IndexMap<SeriesId, Entry, BuildHasherDefault<IdHasher>>,
+    aliases: Aliases<SeriesId>,
     families: BTreeMap<String, Family>,
     /// When to check each series for expiry. Samples do not move these times, which keeps them cheap.
     /// The series of a scrape share one. A check is void if its series has ended or has another time.
@@ -89,7 +93,8 @@ enum Standing {
 impl Registry {
     pub(super) fn new(ledger: &Ledger) -> Registry {
         Registry {
-            entries: IdMap::default(),
+            entries: IndexMap::default(),
+            aliases: Aliases::default(),
             families: BTreeMap::new(),
             checks: BTreeMap::new(),
             void_checks: 0,
@@ -185,10 +190,29 @@ impl Registry {
             .then(|| Arc::new(Series { id, ..series }))
     }
 
-    /// Records the latest sample of a series. Returns `false` if the series has ended.
+    pub(super) fn set_alias(&mut self, id: SeriesId, alias: Alias) {
+        if self.contains(id) {
+            self.aliases.insert(alias, id);
+        }
+    }
+
+    /// Implements [`Bus::recall`](super::Bus::recall).
+    pub(super) fn recall(
+        &mut self,
+        alias: Alias,
+        ttl: Duration,
+        now: Instant,
+    ) -> Option<(Arc<Series>, Option<Timestamp>)> {
+        let id = self.aliases.get(alias)?;
+        self.renew(id, ttl, now);
+        let Entry { series, latest, .. } = &self.entries[&id];
+        Some((Arc::clone(series), latest.map(|(time, _)| time)))
+    }
+
+    /// Records the latest sample of a series, looking for it first at `position`. Returns `false` if the series has ended.
     #[inline]
-    pub(super) fn record(&mut self, point: &Point, now: Instant) -> bool {
-        let Some(entry) = self.entries.get_mut(&point.series.id) else {
+    pub(super) fn record(&mut self, point: &Point, position: &mut Position, now: Instant) -> bool {
+        let Some(entry) = position.find(&mut self.entries, &point.series.id) else {
             return false;
         };
         entry.updated = now;
@@ -201,7 +225,8 @@ impl Registry {
 
     /// Removes a series. Returns it if consumers have seen a sample of it.
     pub(super) fn remove(&mut self, id: SeriesId, now: Instant) -> Option<Arc<Series>> {
-        let entry = self.entries.remove(&id)?;
+        let entry = self.entries.swap_remove(&id)?;
+        self.aliases.remove(id);
         let series = entry.series;
         self.count_void_check();
         self.quotas.remove(&series, entry.charge, now);
@@ -418,6 +443,7 @@ impl Registry {
         });
         self.claims.shrink_to(2 * self.claims.len());
         self.entries.shrink_to(2 * self.entries.len());
+        self.aliases.shrink();
         self.quotas.forget_unused(now);
     }
 }

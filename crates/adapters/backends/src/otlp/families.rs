@@ -3,14 +3,13 @@
 //! The samples of one scrape have one time, and become one point. A sample whose point would lack its count, or the
 //! bucket `+Inf`, stays a sample of its own series.
 
-use super::{attributes, ucum, with_time};
+use super::{attributes, encode, ucum, with_time};
 use peermon_api::archive::RawSeries;
 use peermon_model::float::is_stale;
 use peermon_model::{LabelSet, Timestamp, Unit};
 use peermon_otlp::{
-    CUMULATIVE, Data, HistogramPoint, Metric, NO_RECORDED_VALUE, Quantile, SummaryPoint,
+    Bytes, CUMULATIVE, Data, HistogramPoint, Metric, NO_RECORDED_VALUE, Quantile, SummaryPoint,
 };
-use prost::Message;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,7 +106,7 @@ fn role(series: &RawSeries) -> Option<(Family<'_>, Role)> {
     Some(((stem, labels), role))
 }
 
-fn metric(name: &str, unit: Unit, is_histogram: bool, data_points: Vec<Vec<u8>>) -> Metric {
+fn metric(name: &str, unit: Unit, is_histogram: bool, data_points: Vec<Bytes>) -> Metric {
     let mut metric = Metric {
         name: name.into(),
         unit: ucum(unit).into(),
@@ -173,7 +172,7 @@ impl Parts {
         Some(SummaryPoint {
             count,
             sum,
-            quantile_values: quantiles.map(|one| one.encode_to_vec()).collect(),
+            quantile_values: quantiles.map(|one| encode(&one)).collect(),
             attributes: attributes(labels),
             flags,
         })
@@ -199,6 +198,7 @@ fn whole(value: f64) -> Option<u64> {
 mod tests {
     use super::*;
     use peermon_model::{Kind, SeriesKey};
+    use prost::Message;
 
     fn series(name: &str, label: Option<(&str, &str)>, values: &[f64]) -> RawSeries {
         let mut key = SeriesKey::new("web", name).with_label("path", "/");

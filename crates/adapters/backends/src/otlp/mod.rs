@@ -12,7 +12,7 @@ use peermon_api::archive::{LogPage, RawSeries};
 use peermon_model::names::JOB;
 use peermon_model::{Kind, LabelSet, Timestamp, Unit, float};
 use peermon_otlp::{
-    AnyValue, Attribute, CUMULATIVE, Data, ExportRequest, ExportResponse, Metric,
+    AnyValue, Attribute, Bytes, CUMULATIVE, Data, ExportRequest, ExportResponse, Metric,
     NO_RECORDED_VALUE, NumberPoint, Resource, ResourceMetrics, ScopeMetrics, Times,
 };
 use prost::Message;
@@ -70,14 +70,14 @@ fn request<'a>(series: impl Iterator<Item = &'a RawSeries>) -> ExportRequest {
             attribute("service.instance.id", instance),
         ];
         let scope = ScopeMetrics {
-            metrics: metrics.iter().map(Message::encode_to_vec).collect(),
+            metrics: metrics.iter().map(encode).collect(),
             ..ScopeMetrics::default()
         };
         let resource = ResourceMetrics {
             resource: Some(Resource { attributes }),
-            scope_metrics: vec![scope.encode_to_vec()],
+            scope_metrics: vec![encode(&scope)],
         };
-        resource.encode_to_vec()
+        encode(&resource)
     });
     ExportRequest {
         resource_metrics: resources.collect(),
@@ -109,7 +109,7 @@ fn metric(series: &[&RawSeries]) -> Metric {
 }
 
 /// Returns the encoded points of a series.
-fn data_points(series: &RawSeries) -> impl Iterator<Item = Vec<u8>> {
+fn data_points(series: &RawSeries) -> impl Iterator<Item = Bytes> {
     let attributes = attributes(&series.key.labels);
     series.points.iter().map(move |&(time, value)| {
         let is_end = float::is_stale(value);
@@ -124,23 +124,25 @@ fn data_points(series: &RawSeries) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// Encodes a point of any type.
-fn with_time(point: &impl Message, time: Timestamp) -> Vec<u8> {
+fn with_time(point: &impl Message, time: Timestamp) -> Bytes {
     let times = Times {
         start_time_unix_nano: 0,
         time_unix_nano: time.0.unsigned_abs().saturating_mul(1000),
     };
     // In protobuf, concatenation merges the fields of two messages.
-    [times.encode_to_vec(), point.encode_to_vec()].concat()
+    [times.encode_to_vec(), point.encode_to_vec()]
+        .concat()
+        .into()
 }
 
 /// Encodes the labels of a point. The resource has `job`.
-fn attributes(labels: &LabelSet) -> Vec<Vec<u8>> {
+fn attributes(labels: &LabelSet) -> Vec<Bytes> {
     let labels = labels.iter().filter(|(name, _)| *name != JOB);
     labels.map(|(name, value)| attribute(name, value)).collect()
 }
 
 /// Returns an encoded attribute.
-fn attribute(key: &str, value: &str) -> Vec<u8> {
+fn attribute(key: &str, value: &str) -> Bytes {
     let attribute = Attribute {
         key: key.into(),
         value: Some(AnyValue {
@@ -148,7 +150,11 @@ fn attribute(key: &str, value: &str) -> Vec<u8> {
             ..AnyValue::default()
         }),
     };
-    attribute.encode_to_vec()
+    encode(&attribute)
+}
+
+fn encode(message: &impl Message) -> Bytes {
+    message.encode_to_vec().into()
 }
 
 /// Returns the unit in the Unified Code for Units of Measure.

@@ -13,7 +13,7 @@ use peermon_model::{Instant, Registry, TokenBucket};
 use peermon_outbound::config::Credential;
 use peermon_outbound::{command, secret};
 use peermon_platform::clock::instant;
-use peermon_runtime::Context;
+use peermon_runtime::{Alias, Context};
 use rustix::net::sockopt;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -333,6 +333,29 @@ impl Env {
     /// Like [`Env::update`], for a caller that tells invalid samples from limits.
     pub(crate) fn record(&self, sample: Sample, update: Update) -> Result<(), Refusal> {
         self.buffer().record(sample, update, self.builtin())
+    }
+
+    /// See [`Buffer::record_as`].
+    pub(crate) fn record_as(
+        &self,
+        alias: Alias,
+        sample: Sample,
+        update: Update,
+    ) -> Result<(), Refusal> {
+        self.buffer()
+            .record_as(alias, sample, update, self.builtin())
+    }
+
+    /// See [`Buffer::record_known`].
+    pub(crate) fn record_known(
+        &self,
+        alias: Alias,
+        job: Option<&str>,
+        reading: &Sample,
+        update: Update,
+    ) -> Option<Result<(), Refusal>> {
+        self.buffer()
+            .record_known(alias, job, reading, update, self.builtin())
     }
 
     fn builtin(&self) -> &Registry {

@@ -1,7 +1,7 @@
 //! Converts attributes to labels.
 
 use peermon_model::Labels;
-use peermon_otlp::{AnyValue, Attribute, Encoding};
+use peermon_otlp::{AnyValue, Attribute, Bytes, Encoding};
 use serde_json::Value;
 
 /// The attributes that are read from one list. It is more than a series may have as labels.
@@ -30,7 +30,7 @@ impl From<String> for DecodeError {
 }
 
 /// Keeps the keys. As OpenTelemetry specifies, a value that is not a string is written as JSON.
-pub(super) fn labels(encoding: Encoding, attributes: &[Vec<u8>]) -> Result<Labels, DecodeError> {
+pub(super) fn labels(encoding: Encoding, attributes: &[Bytes]) -> Result<Labels, DecodeError> {
     if attributes.len() > ATTRIBUTES_MAX {
         return Err(DecodeError::TooManyAttributes);
     }
@@ -64,7 +64,7 @@ fn json(encoding: Encoding, value: AnyValue, depth: usize) -> Result<Value, Deco
         return items.map(|item| inner(encoding.decode(item)?)).collect();
     }
     if let Some(map) = value.kvlist_value {
-        let member = |encoded: &Vec<u8>| {
+        let member = |encoded: &Bytes| {
             let Attribute { key, value } = encoding.decode(encoded)?;
             Ok((key, inner(value.unwrap_or_default())?))
         };

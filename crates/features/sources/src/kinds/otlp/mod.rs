@@ -115,6 +115,7 @@ async fn respond(
     let admission = admit(env).await;
     let result = body.and_then(|body| {
         admission?;
+        let body = Bytes::from(body);
         translate::read_request(env, &mut receiver.senders.lock(), encoding, &body)
             .map_err(|error| (StatusCode::BAD_REQUEST, format!("invalid OTLP: {error}")))
     });
@@ -218,7 +219,8 @@ pub(crate) fn fuzz(env: &Env, bodies: &[&[u8]]) -> Result<(), RunError> {
             Some(b'{') => Encoding::Json,
             _ => Encoding::Protobuf,
         };
-        translate::read_request(env, &mut senders, encoding, body).map_err(RunError::other)?;
+        let body = Bytes::copy_from_slice(body);
+        translate::read_request(env, &mut senders, encoding, &body).map_err(RunError::other)?;
     }
     Ok(())
 }

@@ -1,9 +1,13 @@
 use super::*;
+use crate::definition::spec::Origin;
+use crate::polling::buffer::Jobs;
 use crate::polling::trial::testing::{lines, source};
 use futures_util::{FutureExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use peermon_runtime::{BatchReceiver, Bus};
 use serde_json::{Value, json};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 /// Converts an object of strings, or of encoded values, to attributes.
 fn attributes(object: &Value) -> Value {
@@ -31,8 +35,8 @@ fn send(requests: impl IntoIterator<Item = Value>) -> crate::api::SourceTest {
     let (_, env) = source(json!({"kind": "otlp"}));
     let mut senders = Senders::default();
     for request in requests {
-        let body = request.to_string();
-        let result = translate::read_request(&env, &mut senders, Encoding::Json, body.as_bytes());
+        let body = Bytes::from(request.to_string());
+        let result = translate::read_request(&env, &mut senders, Encoding::Json, &body);
         if let Some(rejected) = result.unwrap() {
             env.warn(rejected.error_message);
         }
@@ -186,4 +190,123 @@ async fn unfinished_requests_share_one_budget() {
     );
     drop(stalled);
     assert_eq!(receive(Full::new(sixty()), &budget).await, Ok(vec![0; 60]));
+}
+
+/// A listener, and what it has published.
+struct Rig {
+    env: Env,
+    jobs: Jobs,
+    senders: Senders,
+    bus: Bus,
+    batches: BatchReceiver,
+}
+
+impl Rig {
+    fn new(series_max: usize) -> Rig {
+        let definition =
+            json!({"kind": "otlp", "ttl": "8s", "series_max": series_max, "drop": ["b_sum"]});
+        let definition = serde_json::from_value(definition).unwrap();
+        let spec = crate::definition::scrape_job::validate(definition, Origin::File).unwrap();
+        let (jobs, bus) = (Jobs::default(), Bus::default());
+        Rig {
+            env: Env::new(Arc::new(spec), "here", None, Arc::clone(&jobs)),
+            jobs,
+            senders: Senders::default(),
+            batches: bus.subscribe(),
+            bus,
+        }
+    }
+
+    fn receive(&mut self, encoding: Encoding, body: &Bytes) -> String {
+        let result = translate::read_request(&self.env, &mut self.senders, encoding, body);
+        format!("{:?}", result.unwrap())
+    }
+
+    /// Returns the warnings, and the samples without their times, which follow the wall clock.
+    fn publish(&mut self) -> Vec<String> {
+        self.env.buffer().publish(&self.bus, None);
+        let mut seen = self.env.buffer().take_warnings();
+        while let Ok(batch) = self.batches.try_recv() {
+            seen.extend(batch.iter().map(|p| format!("{:?} {}", p.series, p.value)));
+        }
+        seen
+    }
+}
+
+/// An attribute without a value changes the bytes of a point, and not its series. One listener gets another in each
+/// request.
+#[tokio::test(start_paused = true)]
+async fn known_series_are_treated_like_unknown_ones() {
+    // With a lower limit they would forget ended counters, in an order that follows the wall clock.
+    let [mut cached, mut fresh] = [Rig::new(40), Rig::new(40)];
+    for step in 0..1500_u64 {
+        let seeded = BuildHasherDefault::<DefaultHasher>::new();
+        let random = |purpose: u8, limit| seeded.hash_one((step, purpose)) as usize % limit;
+        let resource = json!({
+            "service.name": (["shop", "shop", "cart"][random(0, 3)]),
+            "service.instance.id": "7",
+            "host.name": if step > 1000 { random(1, 2) } else { 0 }.to_string(),
+        });
+        let scope = json!({"name": (["lib", "lib", "lib", ""][random(2, 4)])});
+        let body = |empty: String| {
+            let point = json!({
+                "attributes": attributes(&json!({"k": random(3, 2).to_string(), empty: ""})),
+                "flags": u8::from(random(4, 12) == 0),
+                "asInt": step, "count": step, "sum": 1, "bucketCounts": [1, 2],
+                "explicitBounds": [random(5, 2)],
+            });
+            let data = json!({"dataPoints": [point]});
+            let (name, kind) = [("a", "gauge"), ("a", "sum"), ("b", "histogram")][random(6, 3)];
+            let metric = json!({"name": name, kind: data});
+            Bytes::from(request(&resource, &scope, &metric).to_string())
+        };
+
+        let expected = fresh.receive(Encoding::Json, &body(format!("x{step}")));
+        assert_eq!(cached.receive(Encoding::Json, &body("x".into())), expected);
+        if random(7, 50) == 0 {
+            for rig in [&cached, &fresh] {
+                let mut jobs = rig.jobs.write();
+                if !jobs.remove("shop") {
+                    jobs.insert("shop".into());
+                }
+            }
+        }
+        // Counters that begin wait for the wall clock, so these two calls get the same time.
+        if random(8, 5) == 0 {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            let time = peermon_runtime::now() + Duration::from_hours(1);
+            let [found, expected] = [&mut cached, &mut fresh].map(|rig| {
+                rig.env.buffer().begin_poll(time);
+                rig.publish()
+            });
+            assert_eq!(found, expected, "{step}");
+        }
+    }
+}
+
+#[test]
+fn labels_of_known_series_need_no_allocation() {
+    let field = |number: u8, bytes: &[u8]| {
+        let length = [bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8];
+        [&[number << 3 | 2][..], &length, bytes].concat()
+    };
+    let point = |index: usize| {
+        let value = field(2, &field(1, index.to_string().as_bytes()));
+        let attribute = |key| field(7, &[field(1, &[key]), value.clone()].concat());
+        let as_int = [0x31, 1, 0, 0, 0, 0, 0, 0, 0];
+        field(1, &[&b"abcd".map(attribute).concat()[..], &as_int].concat())
+    };
+    let gauge = Vec::from_iter((0..100).flat_map(point));
+    let metric = [field(1, b"a"), field(5, &gauge)].concat();
+    let body = Bytes::from(field(1, &field(2, &field(2, &metric))));
+
+    let mut rig = Rig::new(100);
+    let [first, second] = [(); 2].map(|()| {
+        let receive = || assert_eq!(rig.receive(Encoding::Protobuf, &body), "None");
+        let count = allocation_counter::measure(receive).count_total;
+        rig.publish();
+        count
+    });
+    // Each point has a list of attributes and one of parts.
+    assert!(first > 1000 && second < 250, "{first} {second}");
 }

@@ -9,10 +9,11 @@ use crate::polling::env::Env;
 use crate::polling::sample::Sample;
 use peermon_model::{Float, Kind, LabelSet, Labels, Timestamp, Unit, labels_bytes};
 use peermon_otlp::{
-    DELTA, Data, Encoding, ExponentialPoint, ExportRequest, HistogramPoint, Metric,
+    Bytes, DELTA, Data, Encoding, ExponentialPoint, ExportRequest, HistogramPoint, Metric,
     NO_RECORDED_VALUE, NumberPoint, Quantile, Rejected, ResourceMetrics, ScopeMetrics,
     SummaryPoint, Times,
 };
+use peermon_runtime::Alias;
 use std::time::Duration;
 
 /// The buckets or quantiles of one point.
@@ -31,7 +32,7 @@ pub(super) fn read_request(
     env: &Env,
     senders: &mut Senders,
     encoding: Encoding,
-    body: &[u8],
+    body: &Bytes,
 ) -> Result<Option<Rejected>, DecodeError> {
     let mut reader = Reader {
         env,
@@ -69,7 +70,7 @@ struct Origin<'a> {
 
 /// A data point of any type.
 struct Point {
-    attributes: Vec<Vec<u8>>,
+    attributes: Vec<Bytes>,
     flags: u32,
     parts: Result<Vec<Part>, PointError>,
 }
@@ -110,7 +111,7 @@ enum Shape {
 }
 
 /// Decodes a point of a metric.
-type Decode = fn(Encoding, &Data, &[u8]) -> Result<Point, DecodeError>;
+type Decode = fn(Encoding, &Data, &Bytes) -> Result<Point, DecodeError>;
 
 impl Reader<'_> {
     fn read_resource(&mut self, resource: ResourceMetrics) -> Result<(), DecodeError> {
@@ -233,15 +234,13 @@ impl Reader<'_> {
         let parts = point
             .parts
             .map_err(|error| Refusal::invalid(&metric.name, error))?;
-        let mut labels = labels(self.encoding, &point.attributes)
-            .map_err(|error| Refusal::invalid(&metric.name, error))?;
-        for (name, value) in &origin.labels {
-            set_label(&mut labels, name, value);
-        }
+        // The scope covers the labels of the resource too.
+        let is_json = self.encoding == Encoding::Json;
+        let point_alias = Alias::of((origin.scope, &metric.name, is_json, &point.attributes));
+        let job = origin.sender.job.as_deref();
 
-        LabelSet::check(&labels).map_err(|error| Refusal::invalid(&metric.name, error))?;
-
-        let mut result = Err(Refusal::invalid(&metric.name, "a point has no value"));
+        let mut decoded = None;
+        let mut has_value = false;
         let mut refusal = None;
         for part in parts {
             let (update, value) = match (update, part.value) {
@@ -250,15 +249,47 @@ impl Reader<'_> {
                 (_, Some(value)) if part.shape == Shape::Gauge => (Update::Set, value),
                 (_, Some(value)) => (update, value),
             };
-            let sample = part.sample(metric, labels.clone(), value);
+            has_value = true;
+            let label = part.label.map(|(name, number)| (name, number.to_bits()));
+            let alias = Alias::of((point_alias, part.suffix, label));
+            let reading = part.reading(time, value);
+            if let Some(result) = self.env.record_known(alias, job, &reading, update) {
+                refusal = result.err().or(refusal);
+                continue;
+            }
+
+            let labels = match &decoded {
+                Some(labels) => labels,
+                None => &*decoded.insert(self.labels(origin, metric, &point.attributes)?),
+            };
+            let sample = part.describe(reading, metric, labels.clone());
             let sample = Sample {
                 time: Some(time),
                 ..self.sent_by(origin.sender, sample)
             };
-            refusal = self.env.record(sample, update).err().or(refusal);
-            result = Ok(());
+            refusal = self.env.record_as(alias, sample, update).err().or(refusal);
         }
-        refusal.map_or(result, Err)
+
+        if !has_value {
+            return Err(Refusal::invalid(&metric.name, "a point has no value"));
+        }
+        refusal.map_or(Ok(()), Err)
+    }
+
+    /// Returns the labels of a point with these attributes, and those of its scope.
+    fn labels(
+        &self,
+        origin: &Origin<'_>,
+        metric: &Metric,
+        attributes: &[Bytes],
+    ) -> Result<Labels, Refusal> {
+        let mut labels = labels(self.encoding, attributes)
+            .map_err(|error| Refusal::invalid(&metric.name, error))?;
+        for (name, value) in &origin.labels {
+            set_label(&mut labels, name, value);
+        }
+        LabelSet::check(&labels).map_err(|error| Refusal::invalid(&metric.name, error))?;
+        Ok(labels)
     }
 
     fn sent_by(&self, sender: &Sender, mut sample: Sample) -> Sample {
@@ -299,7 +330,20 @@ impl Part {
         }
     }
 
-    fn sample(&self, metric: &Metric, mut labels: Labels, value: f64) -> Sample {
+    /// Returns a sample without a name or labels.
+    fn reading(&self, time: Timestamp, value: f64) -> Sample {
+        Sample {
+            kind: match self.shape {
+                Shape::Counter => Kind::Counter,
+                Shape::Gauge | Shape::UpDown => Kind::Gauge,
+            },
+            time: Some(time),
+            ..Sample::gauge("", Unit::None, value)
+        }
+    }
+
+    /// Gives a [reading](Part::reading) its name, labels, unit and help text.
+    fn describe(&self, reading: Sample, metric: &Metric, mut labels: Labels) -> Sample {
         if let Some((name, number)) = self.label {
             let special = Float(number).special_name();
             let text = special.map_or_else(|| number.to_string(), String::from);
@@ -309,22 +353,19 @@ impl Part {
             "_count" | "_bucket" => Unit::Count,
             _ => base_unit(&metric.unit),
         };
-        let sample = Sample::gauge([&metric.name, self.suffix].concat(), unit, value);
         Sample {
-            kind: match self.shape {
-                Shape::Counter => Kind::Counter,
-                Shape::Gauge | Shape::UpDown => Kind::Gauge,
-            },
-            ..sample.labels(labels).help(metric.description.clone())
+            metric: [&metric.name, self.suffix].concat(),
+            unit,
+            ..reading.labels(labels).help(metric.description.clone())
         }
     }
 }
 
-fn gauge(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, DecodeError> {
+fn gauge(encoding: Encoding, _: &Data, encoded: &Bytes) -> Result<Point, DecodeError> {
     Ok(number(encoding.decode(encoded)?, Shape::Gauge))
 }
 
-fn sum(encoding: Encoding, data: &Data, encoded: &[u8]) -> Result<Point, DecodeError> {
+fn sum(encoding: Encoding, data: &Data, encoded: &Bytes) -> Result<Point, DecodeError> {
     let shape = if data.is_monotonic {
         Shape::Counter
     } else {
@@ -342,7 +383,7 @@ fn number(point: NumberPoint, shape: Shape) -> Point {
     }
 }
 
-fn histogram(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, DecodeError> {
+fn histogram(encoding: Encoding, _: &Data, encoded: &Bytes) -> Result<Point, DecodeError> {
     let point: HistogramPoint = encoding.decode(encoded)?;
     Ok(Point {
         parts: buckets(&point),
@@ -379,7 +420,7 @@ fn buckets(point: &HistogramPoint) -> Result<Vec<Part>, PointError> {
 fn exponential_histogram(
     encoding: Encoding,
     _: &Data,
-    encoded: &[u8],
+    encoded: &Bytes,
 ) -> Result<Point, DecodeError> {
     let point: ExponentialPoint = encoding.decode(encoded)?;
     Ok(Point {
@@ -389,7 +430,7 @@ fn exponential_histogram(
     })
 }
 
-fn summary(encoding: Encoding, _: &Data, encoded: &[u8]) -> Result<Point, DecodeError> {
+fn summary(encoding: Encoding, _: &Data, encoded: &Bytes) -> Result<Point, DecodeError> {
     let point: SummaryPoint = encoding.decode(encoded)?;
     let mut parts = totals(point.count, Some(point.sum));
     for encoded in point.quantile_values.iter().take(BUCKETS_MAX) {

@@ -82,8 +82,8 @@ impl Keys {
     fn with_all_labels(&self, sample: &mut Sample, warnings: &mut Warnings) -> SeriesKey {
         let mut labels = std::mem::take(&mut sample.labels);
         let mut job = &self.spec.job;
-        if let Some(chosen) = sample.job.as_ref().filter(|chosen| *chosen != job) {
-            if chosen == NODE_JOB || self.jobs.read().contains(chosen) {
+        if let Some(chosen) = &sample.job {
+            if self.is_job_of_other(chosen) {
                 warnings.add(&format!(
                     "the job {chosen} belongs to the node or another source, so a sender's series \
                      have it in exported_job; rename the service"
@@ -106,6 +106,11 @@ impl Keys {
         }
         key.labels = labels.into();
         key
+    }
+
+    /// Returns whether a job belongs to the node or to another source, so that a sender may not choose it.
+    pub(super) fn is_job_of_other(&self, job: &str) -> bool {
+        job != self.spec.job && (job == NODE_JOB || self.jobs.read().contains(job))
     }
 
     fn target_labels(&self, target: &str) -> Labels {

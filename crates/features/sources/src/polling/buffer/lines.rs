@@ -1,8 +1,8 @@
 //! Remembers what became of each line of the previous poll, so that it need not be parsed again.
 
-use super::order::Position;
 use super::table::KeyHash;
 use indexmap::IndexMap;
+use peermon_runtime::Position;
 use std::hash::{BuildHasher, Hash};
 
 /// The lines that are remembered for each series that a source may have. Those of two polls are

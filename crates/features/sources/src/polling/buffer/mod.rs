@@ -2,7 +2,6 @@
 
 mod keys;
 mod lines;
-mod order;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -22,8 +21,9 @@ use peermon_model::Principal;
 use peermon_model::memory::{Pool, Reservation};
 use peermon_model::names::{self, JOB, UP};
 use peermon_model::{Metric, SeriesKey, Timestamp, Unit};
-use peermon_runtime::{Bus, FirstPoll};
+use peermon_runtime::{Alias, Bus, FirstPoll, Frame};
 use peermon_targets::Summary;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,6 +99,8 @@ pub(crate) struct Buffer {
     pub(crate) series: Table,
     /// The series of [`REPORTS`], to which filters and limits do not apply.
     reports: Table,
+    /// The samples of both tables on their way to the bus.
+    frame: Frame,
     lines: Lines,
     /// The series in `reports`, by target and metric.
     report_lines: Lines,
@@ -163,6 +165,7 @@ impl Buffer {
             series: Table::new(&spec, spec.producer(), spec.series_max, bus.cloned()),
             reports: Table::new(&spec, source, usize::MAX, None),
             memory: ledger.reservation(Pool::Series, spec.producer()),
+            frame: Frame::default(),
             lines: Lines::new(spec.series_max),
             report_lines: Lines::new(TARGETS_MAX),
             indirect_reports: (0, Vec::new()),
@@ -265,6 +268,46 @@ impl Buffer {
         true
     }
 
+    /// Records a listener's sample, whose name and labels were sent as `alias`. The next sample of the series can then use
+    /// [`Buffer::record_known`].
+    pub(crate) fn record_as(
+        &mut self,
+        alias: Alias,
+        sample: Sample,
+        update: Update,
+        builtin: &peermon_model::Registry,
+    ) -> Result<(), Refusal> {
+        // The key has another job while a source has the sender's, and another thread adds and removes sources.
+        let job = sample.job.clone();
+        let keeps_job = |keys: &Keys| job.as_ref().is_none_or(|job| !keys.is_job_of_other(job));
+        let kept_job = keeps_job(&self.keys);
+        if let Outcome::Recorded(hash) = self.apply(sample, update, builtin)?
+            && kept_job
+            && keeps_job(&self.keys)
+        {
+            self.series.set_alias(hash, alias);
+        }
+        Ok(())
+    }
+
+    /// Records a `reading`, which needs no name or labels, for the series with this alias. `job` is the one that the
+    /// sender has chosen. Returns `None` if that takes [`Buffer::record_as`].
+    pub(crate) fn record_known(
+        &mut self,
+        alias: Alias,
+        job: Option<&str>,
+        reading: &Sample,
+        update: Update,
+        builtin: &peermon_model::Registry,
+    ) -> Option<Result<(), Refusal>> {
+        if job.is_some_and(|job| self.keys.is_job_of_other(job)) {
+            return None;
+        }
+        let (hash, series) = self.series.recall(alias)?;
+        self.poll.samples += 1;
+        Some(self.apply_to(Cow::Borrowed(&series.key), hash, reading, update, builtin))
+    }
+
     fn apply(
         &mut self,
         sample: Sample,
@@ -290,11 +333,25 @@ impl Buffer {
             return Ok(Outcome::Filtered);
         };
         self.keys.check_limits(&key)?;
-        self.poll.samples_kept += 1;
         let hash = self.series.hash(&key);
+        sample.time = sample.time.or(self.poll.start);
+        self.apply_to(Cow::Owned(key), hash, &sample, update, builtin)?;
+        Ok(Outcome::Recorded(hash))
+    }
+
+    /// Applies a sample that the filters have kept to its series.
+    fn apply_to(
+        &mut self,
+        key: Cow<'_, SeriesKey>,
+        hash: KeyHash,
+        sample: &Sample,
+        update: Update,
+        builtin: &peermon_model::Registry,
+    ) -> Result<(), Refusal> {
+        self.poll.samples_kept += 1;
         if matches!(update, Update::End) {
             self.series.end(hash);
-            return Ok(Outcome::Recorded(hash));
+            return Ok(());
         }
 
         if sample.has_own_time && sample.time.is_some_and(|time| !self.is_plausible(time)) {
@@ -311,11 +368,10 @@ impl Buffer {
             self.touch(&key.target)?;
         }
 
-        sample.time = sample.time.or(self.poll.start);
         self.series
-            .record(key, hash, &sample, update, &mut self.warnings)?;
+            .record(key, hash, sample, update, &mut self.warnings)?;
         self.poll.series_added += usize::from(is_new);
-        Ok(Outcome::Recorded(hash))
+        Ok(())
     }
 
     /// Returns whether the filters would keep a sample.
@@ -421,7 +477,7 @@ impl Buffer {
             self.report_other_instances();
         }
         // The reports come first, so that a listener's samples cannot take their room on the node.
-        let mut outbox = Outbox::new(bus);
+        let mut outbox = Outbox::new(bus, &mut self.frame);
         self.reports
             .publish(&mut outbox, time, ttl, &mut self.warnings);
         if self.spec.is_listener() {
@@ -471,6 +527,7 @@ impl Buffer {
         let time = (!self.is_handed_over).then(|| self.end_time());
         self.series.withdraw(bus, time);
         self.reports.withdraw(bus, time);
+        self.frame = Frame::default();
         self.targets.clear();
     }
 
@@ -580,9 +637,13 @@ impl Buffer {
     fn add_report(&mut self, key: SeriesKey, metric: &Metric, value: f64) -> KeyHash {
         let sample = Sample::gauge("", metric.unit, value).help(metric.help.clone());
         let hash = self.reports.hash(&key);
-        let result = self
-            .reports
-            .record(key, hash, &sample, Update::Set, &mut self.warnings);
+        let result = self.reports.record(
+            Cow::Owned(key),
+            hash,
+            &sample,
+            Update::Set,
+            &mut self.warnings,
+        );
         result.unwrap_or_else(|error| self.warn(&error.to_string()));
         hash
     }

@@ -1,19 +1,20 @@
 //! A set of series, from their first sample to their end on the bus.
 
-use super::order::Position;
 use super::value::{Baseline, Previous, RECENT, State, Update};
 use super::{Warnings, one_line};
 use crate::definition::spec::Spec;
 use crate::error::Refusal;
 use crate::polling::sample::Sample;
+use foldhash::fast::FixedState;
 use indexmap::IndexMap;
 use peermon_api::Error;
 use peermon_model::Principal;
 use peermon_model::names::PUSHED_BY;
 use peermon_model::{Kind, Point, Series, SeriesKey, Timestamp, Unit, rendezvous};
-use peermon_runtime::{Bus, SeriesSpec, Share};
+use peermon_runtime::{Alias, Aliases, Bus, Frame, Position, SeriesSpec, Share};
+use std::borrow::Cow;
 use std::collections::HashMap;
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,14 +52,18 @@ pub(super) struct KeyHash(u64);
 pub(crate) struct Table {
     /// Series are registered and published in this order. Consumers allocate their state in it too,
     /// so they all read memory sequentially.
-    entries: IndexMap<KeyHash, Entry>,
+    entries: IndexMap<KeyHash, Entry, FixedState>,
+    /// Makes each [`KeyHash`]. The maps then need no slow hash function of their own.
+    hasher: RandomState,
     position: Position,
+    /// How the senders have written the labels of a listener's series.
+    aliases: Aliases<KeyHash>,
     /// The unpublished samples that precede those in `entries`, oldest first. In a poll, each counts as a series.
-    earlier: HashMap<KeyHash, Vec<(Timestamp, f64)>>,
+    earlier: HashMap<KeyHash, Vec<(Timestamp, f64)>, FixedState>,
     /// Whether a series with its own times also ends when a poll lacks it.
     tracks_staleness: bool,
     /// The last values of a listener's ended series.
-    ended: HashMap<KeyHash, Ended>,
+    ended: HashMap<KeyHash, Ended, FixedState>,
     /// The help text of the newest series, which the next one is likely to share.
     help: Arc<str>,
     /// Whether a gauge that a sender may still add to was removed from `ended`.
@@ -142,7 +147,7 @@ struct Registrar {
 /// Collects the points of a poll into one batch, so that the consumers wake once.
 pub(super) struct Outbox<'a> {
     bus: &'a Bus,
-    points: Vec<Point>,
+    points: &'a mut Frame,
     /// The samples whose series the bus had ended.
     refused: Vec<Point>,
 }
@@ -160,13 +165,15 @@ impl Table {
         Table {
             bus,
             has_reserved: false,
-            entries: IndexMap::new(),
+            entries: IndexMap::default(),
+            hasher: RandomState::new(),
+            aliases: Aliases::default(),
             position: Position::default(),
-            earlier: HashMap::new(),
+            earlier: HashMap::default(),
             tracks_staleness: spec
                 .scrape
                 .is_some_and(|scrape| scrape.track_timestamps_staleness),
-            ended: HashMap::new(),
+            ended: HashMap::default(),
             help: DEFAULT_HELP.into(),
             has_forgotten_gauge: false,
             used: Usage::default(),
@@ -184,6 +191,7 @@ impl Table {
     pub(super) fn inherit(&mut self, other: &mut Table) {
         other.discard_waiting();
         self.entries = std::mem::take(&mut other.entries);
+        self.hasher = std::mem::take(&mut other.hasher);
     }
 
     /// Forgets the samples of the current poll.
@@ -220,13 +228,27 @@ impl Table {
     /// Removes and returns all series, sorted by key.
     pub(crate) fn take_all(&mut self) -> Vec<Entry> {
         self.used = Usage::default();
+        self.aliases = Aliases::default();
         let mut entries = Vec::from_iter(std::mem::take(&mut self.entries).into_values());
         entries.sort_unstable_by(|a, b| a.key().cmp(b.key()));
         entries
     }
 
     pub(super) fn hash(&self, key: &SeriesKey) -> KeyHash {
-        KeyHash(self.entries.hasher().hash_one(key))
+        KeyHash(self.hasher.hash_one(key))
+    }
+
+    /// Lets [`Table::recall`] find a series until it ends, or gets another alias.
+    pub(super) fn set_alias(&mut self, hash: KeyHash, alias: Alias) {
+        if self.contains(hash) {
+            self.aliases.insert(alias, hash);
+        }
+    }
+
+    /// Returns the series with this alias, once it has been published.
+    pub(super) fn recall(&self, alias: Alias) -> Option<(KeyHash, Arc<Series>)> {
+        let hash = self.aliases.get(alias)?;
+        Some((hash, Arc::clone(self.entries.get(&hash)?.series()?)))
     }
 
     pub(super) fn contains(&self, hash: KeyHash) -> bool {
@@ -276,7 +298,7 @@ impl Table {
     /// Applies the value of a sample, or returns why it is refused.
     pub(super) fn record(
         &mut self,
-        key: SeriesKey,
+        key: Cow<'_, SeriesKey>,
         hash: KeyHash,
         sample: &Sample,
         update: Update,
@@ -345,7 +367,7 @@ impl Table {
         });
         let ended = self.ended.remove(&hash);
         let entry = self.entries.entry(hash).or_insert_with(|| Entry {
-            identity: Identity::New(Box::new(key)),
+            identity: Identity::New(Box::new(key.into_owned())),
             labels_bytes: labels_bytes as u32,
             unit: sample.unit,
             kind: sample.kind,
@@ -443,7 +465,7 @@ impl Table {
         warnings: &mut Warnings,
     ) -> Result<(), Error> {
         self.expire(
-            &mut Outbox::new(bus),
+            &mut Outbox::new(bus, &mut Frame::default()),
             time.whole_millis(),
             Duration::ZERO,
             warnings,
@@ -473,7 +495,7 @@ impl Table {
         let count = outbox.points.len();
         let expired = self.entries.extract_if(.., |_, entry| {
             if entry.published.is_none() {
-                entry.leave_if_timing_changed(&mut outbox.points);
+                entry.leave_if_timing_changed(outbox.points);
             }
             entry
                 .published
@@ -483,7 +505,7 @@ impl Table {
                 })
         });
         let expired = expired.collect();
-        self.remove(&mut outbox.points, expired, time, warnings);
+        self.remove(outbox.points, expired, time, warnings);
         if outbox.points.len() > count {
             // New series may need the room or the keys of those that have ended.
             outbox.flush();
@@ -503,8 +525,7 @@ impl Table {
 
         let now = Instant::now();
         let bus = outbox.bus;
-        let points = &mut outbox.points;
-        points.reserve(self.entries.len());
+        let points = &mut *outbox.points;
         let mut earlier = std::mem::take(&mut self.earlier);
         self.used.earlier = 0;
         let refused = self.entries.extract_if(.., |hash, entry| {
@@ -519,15 +540,15 @@ impl Table {
                     .take_timed_points(bus, entry, earlier, time, points, warnings);
             }
             let is_new = matches!(entry.identity, Identity::New(_));
-            let Some(series) = self.registrar.register(bus, entry, warnings) else {
+            if self.registrar.register(bus, entry, warnings).is_none() {
                 return true;
-            };
+            }
             if !earlier.is_empty() {
                 for (time, value) in earlier.remove(hash).unwrap_or_default() {
-                    points.push(entry.point(Arc::clone(&series), time, value));
+                    entry.add_point(time, value, points);
                 }
             }
-            if entry.take_points(series, time, is_new, points) {
+            if entry.take_points(time, is_new, points) {
                 entry.published = Some(now);
             }
             false
@@ -535,6 +556,7 @@ impl Table {
         let refused = refused.collect();
         self.remove(points, refused, time, warnings);
         self.entries.shrink_to(2 * self.entries.len());
+        self.aliases.shrink();
         if !self.is_listener() {
             self.used = Usage::default();
         }
@@ -570,7 +592,7 @@ impl Table {
                 if entry.series().is_some_and(|s| s.id == point.series.id) {
                     entry.identity = Identity::New(Box::new(key));
                 }
-                let series = self.registrar.register(bus, entry, warnings);
+                let series = self.registrar.register(bus, entry, warnings).cloned();
                 retries.extend(series.map(|series| Point { series, ..*point }));
             }
         }
@@ -587,7 +609,7 @@ impl Table {
     /// Ends series that have been taken out of `entries`.
     fn remove(
         &mut self,
-        markers: &mut Vec<Point>,
+        markers: &mut Frame,
         entries: Vec<(KeyHash, Entry)>,
         time: Timestamp,
         warnings: &mut Warnings,
@@ -595,6 +617,7 @@ impl Table {
         for (hash, mut entry) in entries {
             markers.extend(entry.end(time, self.tracks_staleness));
             if self.is_listener() {
+                self.aliases.remove(hash);
                 self.used.series -= 1;
                 self.used.labels_bytes -= entry.labels_bytes as usize;
                 self.remember(hash, &entry, warnings);
@@ -730,13 +753,7 @@ impl Entry {
 
     /// Adds the baseline and the sample to `points`. Returns `false` if the sample has to wait for
     /// the next call.
-    fn take_points(
-        &mut self,
-        series: Arc<Series>,
-        now: Timestamp,
-        is_new: bool,
-        points: &mut Vec<Point>,
-    ) -> bool {
+    fn take_points(&mut self, now: Timestamp, is_new: bool, points: &mut Frame) -> bool {
         let mut time = self.time.unwrap_or(now);
         let baseline = self.running.as_mut().and_then(|r| r.baseline.take());
         let baseline = baseline.filter(|baseline| {
@@ -744,7 +761,7 @@ impl Entry {
         });
         if let Some(baseline) = baseline {
             let start = time - baseline.lead.clamp(LEAD_MIN, RECENT);
-            points.push(self.point(Arc::clone(&series), start, baseline.value));
+            self.add_point(start, baseline.value, points);
         }
 
         if let Some(running) = &mut self.running {
@@ -757,15 +774,15 @@ impl Entry {
             }
             time = time.max(std::mem::take(&mut running.earliest));
         }
-        points.push(self.point(series, time, self.value));
+        self.add_point(time, self.value, points);
         true
     }
 
     /// Has the series registered again if its target has started or stopped sending timestamps.
-    fn leave_if_timing_changed(&mut self, markers: &mut Vec<Point>) {
+    fn leave_if_timing_changed(&mut self, markers: &mut Frame) {
         let series = self.series();
         if let Some(series) = series.filter(|series| series.has_own_time != self.has_own_time) {
-            markers.push(Point::moved(Arc::clone(series), self.last + RESOLUTION));
+            markers.extend([Point::moved(Arc::clone(series), self.last + RESOLUTION)]);
             self.identity = Identity::New(Box::new(self.key().clone()));
         }
     }
@@ -778,12 +795,9 @@ impl Entry {
         })
     }
 
-    fn point(&mut self, series: Arc<Series>, time: Timestamp, value: f64) -> Point {
-        Point {
-            series,
-            time: self.advance(time),
-            value,
-        }
+    fn add_point(&mut self, time: Timestamp, value: f64, points: &mut Frame) {
+        let time = self.advance(time);
+        points.push(self.series().expect("a registered series"), time, value);
     }
 
     /// Returns the time of the next point, which is `time` unless that is not after the last one.
@@ -809,7 +823,7 @@ impl Registrar {
         entry: &mut Entry,
         mut samples: Vec<(Timestamp, f64)>,
         now: Timestamp,
-        points: &mut Vec<Point>,
+        points: &mut Frame,
         warnings: &mut Warnings,
     ) -> bool {
         samples.retain(|(time, _)| *time > entry.last);
@@ -818,10 +832,10 @@ impl Registrar {
             .filter(|time| *time > entry.last)
             .zip(Some(entry.value));
         for (time, value) in samples.into_iter().chain(latest) {
-            let Some(series) = self.register(bus, entry, warnings) else {
+            if self.register(bus, entry, warnings).is_none() {
                 return false;
-            };
-            points.push(entry.point(series, time, value));
+            }
+            entry.add_point(time, value, points);
         }
         if now.since(entry.last) >= LOOKBACK && entry.series().is_some() {
             points.extend(entry.end(now, false));
@@ -831,16 +845,16 @@ impl Registrar {
     }
 
     /// Returns the series of an entry, or warns why it cannot have one.
-    fn register(
+    fn register<'a>(
         &self,
         bus: &Bus,
-        entry: &mut Entry,
+        entry: &'a mut Entry,
         warnings: &mut Warnings,
-    ) -> Option<Arc<Series>> {
+    ) -> Option<&'a Arc<Series>> {
         self.identify(bus, entry)
             .inspect_err(|e| warnings.add(&e.to_string()))
             .ok()?;
-        let series = Arc::clone(entry.series()?);
+        let series = entry.series()?;
         if self.share.producer.is_untrusted() && series.key.labels.contains_key(PUSHED_BY) {
             warnings.add(&format!(
                 "{:.60} is also a metric of another producer, so it gets the label {PUSHED_BY} and \
@@ -879,18 +893,19 @@ impl Registrar {
     }
 }
 
-impl Outbox<'_> {
-    pub(super) fn new(bus: &Bus) -> Outbox<'_> {
+impl<'a> Outbox<'a> {
+    pub(super) fn new(bus: &'a Bus, points: &'a mut Frame) -> Outbox<'a> {
         Outbox {
             bus,
-            points: Vec::new(),
+            points,
             refused: Vec::new(),
         }
     }
 
     pub(super) fn flush(&mut self) {
-        self.refused
-            .extend(publish_any(self.bus, std::mem::take(&mut self.points)));
+        if !self.points.is_empty() {
+            self.refused.extend(self.bus.publish_frame(self.points));
+        }
     }
 }
 

@@ -4,17 +4,18 @@
 //! sequentially, while a hash table lookup in a large map causes a CPU cache miss.
 
 use indexmap::IndexMap;
-use std::hash::Hash;
+use std::hash::{BuildHasher, Hash};
 
 /// The position in an [`IndexMap`] after the entry that was found last.
-#[derive(Default)]
-pub(super) struct Position(usize);
+#[derive(Debug, Default)]
+pub struct Position(usize);
 
 impl Position {
     /// Like [`IndexMap::get_mut`]. The map may change between calls.
-    pub(super) fn find<'a, K: Hash + Eq, V>(
+    #[inline]
+    pub fn find<'a, K: Hash + Eq, V, S: BuildHasher>(
         &mut self,
-        map: &'a mut IndexMap<K, V>,
+        map: &'a mut IndexMap<K, V, S>,
         key: &K,
     ) -> Option<&'a mut V> {
         let index = match map.get_index(self.0) {
