@@ -158,7 +158,10 @@ pub(crate) const REMOTE_WRITE: Target = Target {
         WriteRequest::decode(input).ok();
         let body = snap::raw::Encoder::new().compress_vec(input).ok()?;
         let mut request = describe(WriteRequest::decode(&body))?;
-        describe(request.try_for_each(|series| series.map(drop)))
+        while let Some(series) = describe(request.next_series())? {
+            describe(series.labels())?;
+        }
+        Some(())
     },
     seeds: || {
         // The value is field 1, with eight bytes, and the time is field 2.

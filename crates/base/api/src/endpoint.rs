@@ -94,6 +94,7 @@ pub enum Method {
 #[derive(Clone, Debug, Default, Serialize, serde::Deserialize, utoipa::ToSchema)]
 pub struct RawRequest {
     /// The body, still compressed.
+    #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,
     /// The URL's query string, without `?`.
     pub query: String,

@@ -1,14 +1,20 @@
 //! The receiver of Prometheus's remote write protocol.
 
+#[cfg(test)]
+mod tests;
+
 use peermon_api::{Call, Caller, Error, RawRequest, Role, Route};
 use peermon_backends::prometheus::{WriteRequest, WrittenSeries};
 use peermon_model::names::{self, PUSHED_BY};
-use peermon_model::{Kind, Point, Principal, SeriesKey, Timestamp, Unit, float};
+use peermon_model::{
+    Kind, Labels, Point, Principal, Series, SeriesKey, Snapshot, Timestamp, Unit, float,
+};
 use peermon_options::options;
 use peermon_options::syntax::{Syntax, TableOf};
-use peermon_runtime::{Context, SeriesSpec, now};
+use peermon_runtime::{Alias, Context, SeriesSpec, now};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The series of an administrator that `senders` does not list.
@@ -50,7 +56,15 @@ struct Sender<'a> {
     producer: Principal,
     /// Its quota, or `None` if it is that of a user, whose series get the label `pushed_by`.
     series_max: Option<usize>,
+    table: Arc<Snapshot>,
+    /// Stands for all that [`Sender::resolve`] depends on, besides the labels: the producer and the members' names.
+    scope: Alias,
+    /// The latest time that a sample may have.
+    time_max: Timestamp,
 }
+
+/// A live series, and the time of its latest sample.
+type Known = (Arc<Series>, Option<Timestamp>);
 
 pub(crate) fn register(cx: &Context) {
     cx.router.call(cx, receive);
@@ -71,14 +85,20 @@ async fn receive(
     let sender = Sender::new(&cx, &caller);
     let mut points = Vec::new();
     let (mut total, mut refused, mut first_error) = (0, 0, None);
-    for series in WriteRequest::decode(&request.body).map_err(invalid)? {
+    let mut decoded = WriteRequest::decode(&request.body).map_err(invalid)?;
+    while let Some(written) = decoded.next_series().map_err(invalid)? {
         total += 1;
-        if let Err(error) = sender.add(series.map_err(invalid)?, &mut points) {
+        let known = match sender.recall(&written) {
+            Some(known) => Ok(known),
+            None => sender.resolve(&written, written.labels().map_err(invalid)?),
+        };
+        if let Err(error) = known.and_then(|known| sender.add(known, &written, &mut points)) {
             refused += 1;
             first_error.get_or_insert(error);
         }
         tokio::task::coop::consume_budget().await;
     }
+    drop(decoded);
     cx.admit_samples(&sender.producer, points.len())
         .await
         .map_err(|error| Error::Unavailable(error.to_string()))?;
@@ -112,23 +132,29 @@ impl<'a> Sender<'a> {
             Some(_) => Principal::remote_writer(&caller.principal),
             None => caller.principal.clone(),
         };
+        let table = cx.host.table();
+        let names = Vec::from_iter(table.nodes.iter().map(|node| node.record.name.as_str()));
         Sender {
             cx,
+            scope: Alias::of((&producer, names)),
             producer,
             series_max,
+            table,
+            time_max: now() + LEAD_MAX,
         }
     }
 
-    /// Adds the samples of a series to `points`.
-    fn add(
-        &self,
-        WrittenSeries {
-            mut labels,
-            samples,
-            has_histograms,
-        }: WrittenSeries,
-        points: &mut Vec<Point>,
-    ) -> Result<(), Error> {
+    fn alias(&self, written: &WrittenSeries<'_>) -> Alias {
+        Alias::of((self.scope, written.has_histograms, written.encoded_labels))
+    }
+
+    /// Returns what [`Sender::resolve`] would, if that has accepted the same bytes and their series is still live.
+    fn recall(&self, written: &WrittenSeries<'_>) -> Option<Known> {
+        self.cx.bus.recall(self.alias(written), TTL)
+    }
+
+    /// Checks that the sender may have a series with these `labels`, and registers it.
+    fn resolve(&self, written: &WrittenSeries<'_>, mut labels: Labels) -> Result<Known, Error> {
         if self.series_max.is_none() {
             labels.insert(PUSHED_BY.into(), self.producer.to_string());
         }
@@ -153,7 +179,7 @@ impl<'a> Sender<'a> {
             )));
         }
 
-        if has_histograms {
+        if written.has_histograms {
             return Err(Error::BadRequest(format!(
                 "{:.60} is a native histogram, which peermon does not store; have the sender scrape \
                  classic buckets, with always_scrape_classic_histograms",
@@ -162,9 +188,21 @@ impl<'a> Sender<'a> {
         }
 
         let series = self.register(key)?;
-        let mut latest = self.cx.bus.latest_time(series.id).unwrap_or(Timestamp(0));
-        for (time, value) in samples {
-            if time > now() + LEAD_MAX || time < latest {
+        self.cx.bus.set_alias(series.id, self.alias(written));
+        let latest = self.cx.bus.latest_time(series.id);
+        Ok((series, latest))
+    }
+
+    /// Adds the samples of a series to `points`.
+    fn add(
+        &self,
+        (series, latest): Known,
+        written: &WrittenSeries<'_>,
+        points: &mut Vec<Point>,
+    ) -> Result<(), Error> {
+        let mut latest = latest.unwrap_or(Timestamp(0));
+        for &(time, value) in written.samples {
+            if time > self.time_max || time < latest {
                 let problem = if time < latest {
                     "out of order"
                 } else {
@@ -198,10 +236,10 @@ impl<'a> Sender<'a> {
         let metric = self.cx.bus.builtin().find(&key.metric);
         let is_member = |node: &peermon_model::NodeEntry| node.record.name.as_str() == key.target;
         metric.is_some_and(|metric| key.labels.keys().all(|name| metric.labels.contains(&name)))
-            && self.cx.host.table().nodes.iter().any(is_member)
+            && self.table.nodes.iter().any(is_member)
     }
 
-    fn register(&self, key: SeriesKey) -> Result<std::sync::Arc<peermon_model::Series>, Error> {
+    fn register(&self, key: SeriesKey) -> Result<Arc<Series>, Error> {
         let is_counter = key.metric.ends_with("_total");
         let spec = SeriesSpec {
             key,

@@ -71,12 +71,13 @@ impl Store {
             return 503;
         }
         let mut all = self.series.clone();
-        for series in WriteRequest::decode(body).expect("a valid request") {
-            let series = series.expect("a valid series");
-            let samples = all.entry(series.labels.clone()).or_default();
+        let mut request = WriteRequest::decode(body).expect("a valid request");
+        while let Some(series) = request.next_series().expect("a valid series") {
+            let labels = series.labels().expect("valid labels");
+            let samples = all.entry(labels.clone()).or_default();
             samples.extend(series.samples);
             if !samples.is_sorted_by(|a, b| a.0 < b.0) {
-                self.rejected.push(series.labels);
+                self.rejected.push(labels);
                 return 400;
             }
         }
