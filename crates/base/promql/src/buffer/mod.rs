@@ -1,13 +1,14 @@
 //! Keeps the recent samples that one query needs, so that it can be evaluated repeatedly without a
 //! store.
 
+mod entries;
 mod recent;
 
 use crate::ast::{At, Edges, Expr};
-use crate::column::ENTRY_BYTES;
 use crate::{
     Error, Grid, LOOKBACK, Millis, Query, Read, Storage, Visitor, matches_series, series_labels,
 };
+use entries::{Entries, Entry, Slot};
 use peermon_model::Principal;
 use peermon_model::{Bucket, HostTargets, LabelSet, Point, Selector, Series, SeriesKey};
 use recent::{Recent, Retention};
@@ -46,14 +47,13 @@ struct Track {
     /// The read of an evaluation at time 0.
     read: Read,
     retention: Retention,
-    entries: BTreeMap<SeriesKey, Entry>,
+    entries: Entries,
 }
 
-#[derive(Clone, Debug)]
-struct Entry {
-    series: Arc<Series>,
-    labels: LabelSet,
-    recent: Recent,
+/// Why a track has no entry for a series.
+enum Absence {
+    NotSelected,
+    NoRoom,
 }
 
 impl Buffer {
@@ -175,7 +175,7 @@ impl Buffer {
 
     /// Lists the series, once for each selector that matches them.
     pub fn series(&self) -> impl Iterator<Item = &Arc<Series>> {
-        let entries = self.tracks.iter().flat_map(|track| track.entries.values());
+        let entries = self.tracks.iter().flat_map(|track| track.entries.iter());
         entries.map(|entry| &entry.series)
     }
 
@@ -231,11 +231,8 @@ impl Buffer {
 
     /// Returns the series with this key, if it has samples of it.
     pub fn find(&self, key: &SeriesKey) -> Option<&Arc<Series>> {
-        let entry = self
-            .tracks
-            .iter()
-            .find_map(|track| track.entries.get(key))?;
-        Some(&entry.series)
+        let mut all = self.tracks.iter().map(|track| &track.entries);
+        all.find_map(|entries| Some(&entries[entries.find_key(key)?].series))
     }
 
     fn stored_selector(&self, track: &Track) -> Selector {
@@ -252,45 +249,66 @@ impl Buffer {
         series: &Arc<Series>,
         change: impl FnOnce(&mut Recent, &Retention),
     ) -> bool {
-        let key = &series.key;
-        let track = &mut self.tracks[position];
-        let (selector, retention) = (&track.read.selector, track.retention);
-        if !selector.matches_name(&key.metric) {
-            return false;
-        }
-        let entry = if let Some(entry) = track.entries.get_mut(key) {
-            subtract(&mut self.bytes, entry);
-            entry
-        } else {
-            let attached = node_labels(&self.node, key);
-            if !matches_series(selector, key, &attached) || self.host_targets.hides(selector, key) {
-                return false;
-            }
-            if !self.has_room_for(series) {
+        let known = self.tracks[position].entries.find_series(series);
+        let slot = match known.map_or_else(|| self.resolve(position, series), Ok) {
+            Ok(slot) => slot,
+            Err(Absence::NotSelected) => return false,
+            Err(Absence::NoRoom) => {
                 self.dropped += 1;
                 self.has_dropped_built_in |= series.is_built_in();
                 return true;
             }
-            self.tracks[position]
-                .entries
-                .entry(key.clone())
-                .or_insert(Entry {
-                    series: series.clone(),
-                    labels: series_labels(key, &attached),
-                    recent: Recent::default(),
-                })
         };
-        // A restored series has no producer until it is measured again.
-        if series.producer.is_some() && !Arc::ptr_eq(&entry.series, series) {
-            entry.series = series.clone();
+
+        let track = &mut self.tracks[position];
+        let entry = &mut track.entries[slot];
+        let before = entry.recent.memory_bytes();
+        change(&mut entry.recent, &track.retention);
+        let after = entry.recent.memory_bytes();
+        if after != before
+            && let Some(total) = self.bytes.get_mut(share(&entry.series))
+        {
+            *total = (*total + after).saturating_sub(before);
         }
-        change(&mut entry.recent, &retention);
-        add(&mut self.bytes, entry);
 
         if self.memory_bytes() > self.bytes_max + self.bytes_max / 8 {
             self.evict();
         }
         true
+    }
+
+    /// Finds the entry of a series by its key, or adds one.
+    fn resolve(&mut self, position: usize, series: &Arc<Series>) -> Result<Slot, Absence> {
+        let key = &series.key;
+        let Track { read, entries, .. } = &mut self.tracks[position];
+        let selector = &read.selector;
+        if !selector.matches_name(&key.metric) {
+            return Err(Absence::NotSelected);
+        }
+        if let Some(slot) = entries.find_key(key) {
+            // A restored series has no producer until it is measured again.
+            if series.producer.is_some() {
+                subtract(&mut self.bytes, &entries[slot]);
+                entries.set_series(slot, series);
+                add(&mut self.bytes, &entries[slot]);
+            }
+            return Ok(slot);
+        }
+
+        let attached = node_labels(&self.node, key);
+        if !matches_series(selector, key, &attached) || self.host_targets.hides(selector, key) {
+            return Err(Absence::NotSelected);
+        }
+        if !self.has_room_for(series) {
+            return Err(Absence::NoRoom);
+        }
+        let entry = Entry {
+            series: Arc::clone(series),
+            labels: series_labels(key, &attached),
+            recent: Recent::default(),
+        };
+        add(&mut self.bytes, &entry);
+        Ok(self.tracks[position].entries.insert(entry))
     }
 
     fn has_room_for(&mut self, series: &Series) -> bool {
@@ -309,7 +327,7 @@ impl Buffer {
     fn large_instances(&mut self, producer: Option<Principal>) -> &[String] {
         self.large.entry(producer).or_insert_with_key(|producer| {
             let mut sizes = BTreeMap::<&str, usize>::new();
-            let entries = self.tracks.iter().flat_map(|track| track.entries.values());
+            let entries = self.tracks.iter().flat_map(|track| track.entries.iter());
             for entry in entries.filter(|entry| share(&entry.series) == producer) {
                 *sizes.entry(&entry.series.key.target).or_default() += entry.memory_bytes();
             }
@@ -356,7 +374,7 @@ impl Buffer {
         self.bytes.clear();
         self.large.clear();
         for track in &mut self.tracks {
-            track.entries.retain(|_, entry| {
+            track.entries.retain(|entry| {
                 let is_kept = keep(&track.read, &track.retention, entry);
                 if is_kept {
                     add(&mut self.bytes, entry);
@@ -384,7 +402,7 @@ impl<F: Fn(&Series) -> bool> Storage for View<'_, F> {
         let Some(track) = tracks.find(|track| track.read.index == read.index) else {
             return Err(Error::Storage("the buffer is for another query".into()));
         };
-        for entry in track.entries.values() {
+        for entry in track.entries.iter() {
             if (self.is_visible)(&entry.series) {
                 let labels = entry.labels.clone();
                 let times = read.start..=read.end;
@@ -405,16 +423,8 @@ impl Track {
                 detail: read.detail,
             },
             read,
-            entries: BTreeMap::new(),
+            entries: Entries::default(),
         }
-    }
-}
-
-impl Entry {
-    fn memory_bytes(&self) -> usize {
-        let key = &self.series.key;
-        let names = key.target.len() + key.metric.len() + self.labels.memory_bytes();
-        size_of::<(SeriesKey, Entry)>() + ENTRY_BYTES + names + self.recent.memory_bytes()
     }
 }
 

@@ -9,6 +9,7 @@ use peermon_promql::{
     Value, notation,
 };
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 fn series(device: usize, user: Option<&str>) -> Arc<Series> {
@@ -226,4 +227,50 @@ fn large_instance_leaves_room_for_the_others_of_its_producer() {
         buffer.series().filter(|one| one.key.target == "a").count(),
         5
     );
+}
+
+/// One buffer gets another copy of the series with each sample, so that it must search by the key.
+#[test]
+fn remembered_positions_change_nothing_while_series_churn() {
+    let text = r#"sum_over_time(x{device!="3"}[1m]) or x"#;
+    let query = Query::parse(text).unwrap();
+    let [mut cached, mut fresh] = [(); 2].map(|()| Buffer::new(&query, 12 << 10).unwrap());
+    let mut all = Vec::from_iter((0..30).map(|device| series(device, None)));
+    for step in 0..5000 {
+        let seeded = BuildHasherDefault::<DefaultHasher>::new();
+        let random = |purpose: u8, limit| seeded.hash_one((step, purpose)) as usize % limit;
+        let (time, device) = (step * 500, random(0, all.len()));
+        let mut value = step as f64;
+        match random(1, 20) {
+            0 => value = STALE,
+            // It begins again, possibly with another producer, and with the ID of another series.
+            1 => {
+                all[device] = Arc::new(Series {
+                    id: SeriesId(random(2, 40) as u64),
+                    ..Series::clone(&series(device, [None, Some("ann")][random(3, 2)]))
+                });
+            }
+            _ => {}
+        }
+        push(&mut cached, &all[device], time, value);
+        push(
+            &mut fresh,
+            &Arc::new(Series::clone(&all[device])),
+            time,
+            value,
+        );
+
+        if step % 50 == 0 {
+            let [found, expected] = [&mut cached, &mut fresh].map(|buffer| {
+                let counted = buffer.memory_bytes();
+                buffer.retain(|_| true);
+                assert_eq!(buffer.memory_bytes(), counted);
+                buffer.expire(time);
+                let result = evaluate(text, Grid::instant(time).unwrap(), &*buffer);
+                format!("{result:?} {counted} {}", buffer.dropped())
+            });
+            assert_eq!(found, expected, "{step}");
+        }
+    }
+    assert!(cached.dropped() > 0);
 }

@@ -15,7 +15,7 @@ use peermon_alert_template as template;
 use peermon_model::memory::Ledger;
 use peermon_model::names::{NAME_LABEL, SOURCE_UP};
 use peermon_model::{
-    HostTargets, Instant, LabelSet, MemberState, Metric, NodeEntry, NodeId, Point, Selector,
+    HostTargets, IdMap, Instant, LabelSet, MemberState, Metric, NodeEntry, NodeId, Point, Selector,
     Series, SeriesId, SeriesKey, Timestamp, Unit,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +55,7 @@ pub struct Rules {
     pub placement: Arc<Placement>,
     /// Which rules get the samples of each series. Only series whose metric name is in `names` have an entry, which
     /// excludes most scraped series.
-    routes: BTreeMap<SeriesId, Route>,
+    routes: IdMap<Route>,
     /// This node's name and labels.
     node: (String, LabelSet),
     site: Arc<Site>,
@@ -302,14 +302,15 @@ impl Rules {
     /// Passes a sample or an end marker to the rules that read its series. Returns whether any of these rules should
     /// run before the next regular step.
     pub fn push(&mut self, point: &Point) -> bool {
-        if !self.names.contains(&point.series.key.metric) {
-            return false;
-        }
-        let route = self.routes.entry(point.series.id).or_insert_with(|| Route {
-            series: Arc::clone(&point.series),
-            latest: point.time,
-            readers: None,
-        });
+        let route = match self.routes.get_mut(&point.series.id) {
+            Some(route) => route,
+            None if !self.names.contains(&point.series.key.metric) => return false,
+            None => self.routes.entry(point.series.id).or_insert(Route {
+                series: Arc::clone(&point.series),
+                latest: point.time,
+                readers: None,
+            }),
+        };
         // Ignore a sample that is slightly older than the latest of its series. This happens when the caller has pushed
         // the bus's latest samples for `take_needs_samples` while their predecessors were still queued.
         if !point.is_end() && (route.latest - REORDER_MAX..route.latest).contains(&point.time) {
@@ -345,13 +346,15 @@ impl Rules {
     pub fn retain(&mut self, now: Timestamp, exists: &dyn Fn(SeriesId) -> bool) {
         let routes = self.routes.iter();
         let ended = routes.filter(|(id, _)| **id != ISOLATED_ID && !exists(**id));
-        let ended: Vec<_> = ended.map(|(_, route)| Arc::clone(&route.series)).collect();
+        let mut ended: Vec<_> = ended.map(|(_, route)| Arc::clone(&route.series)).collect();
+        ended.sort_unstable_by_key(|series| series.id);
         for series in ended {
             // The bus may have recreated this series with the same key and a new ID, and the end marker below would end
             // that one too. So if any rule may read the series, ask the caller for the bus's latest samples.
             self.needs_samples |= self.routes[&series.id].readers.as_deref() != Some(&[]);
             self.push(&Point::end(series, now));
         }
+        self.routes.shrink_to(2 * self.routes.len());
     }
 
     /// Updates what the rules derive from the cluster table, after the table has changed: the owner and standby of the
