@@ -99,6 +99,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "secrecy",
     "serde",
     "serde-saphyr",
+    "serde_bytes",
     "serde_html_form",
     "serde_json",
     "serde_path_to_error",
