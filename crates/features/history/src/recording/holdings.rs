@@ -12,6 +12,7 @@
 
 use super::evictions;
 use super::label_index::LabelIndex;
+use super::noted::{LABELS_INTERVAL, Noted};
 use crate::store::worker::{Arrivals, Worker};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -45,11 +46,6 @@ const RELOAD_RETRY: Duration = Duration::from_secs(10);
 const BYTES_MAX: usize = 4 << 20;
 /// A node with more names than fit in this has no catalogue.
 const CATALOGUE_BYTES_MAX: usize = 1 << 20;
-/// The batches that are remembered, and the instances and jobs in each. A target has one batch.
-const KNOWN_BATCHES_MAX: usize = 8192;
-const BATCH_TARGETS_MAX: usize = 4;
-/// How often the labels of a batch that keeps coming are noted again, and at most those of the host's series.
-const LABELS_INTERVAL: Duration = Duration::from_mins(5);
 /// The memory of a name besides its text.
 const NAME_BYTES: usize = 64;
 /// How long and how often other nodes are asked whether gossip has brought them the holdings, and
@@ -168,8 +164,7 @@ struct Index {
     is_complete: bool,
     /// The catalogue, once it has been asked for. A change drops it, which tells its receivers.
     catalogue: Option<watch::Sender<Option<Arc<Catalogue>>>>,
-    /// The batches that have come lately, by the hash of their series' IDs.
-    batches: BTreeMap<u64, KnownBatch>,
+    noted: Noted,
     /// Counts the times that a target or a rule's result has come to this node or left it.
     moves: u64,
     /// The highest ID among the series that have counted as such an arrival.
@@ -178,15 +173,6 @@ struct Index {
     advertised: Summary,
     /// The version that was last advertised, if there was anything to advertise.
     version: Option<u32>,
-}
-
-struct KnownBatch {
-    /// When it last came.
-    last: Timestamp,
-    /// The time up to which the label index counts its series as present.
-    indexed_until: Timestamp,
-    /// The position of one point of each of its targets.
-    positions: Vec<usize>,
 }
 
 /// The series with one value of `job`. Not every instance needs to have each metric.
@@ -460,43 +446,19 @@ impl Held {
             is_current: true,
             ..Seen::former(now())
         };
-        let ids = Vec::from_iter(
-            batch
-                .iter()
-                .map(|point| point.series.id.0 << 1 | u64::from(point.is_end())),
-        );
-        let hash = self.0.hasher.hash_one((&name, ids));
-
-        // If the same series have come before, only the times of their targets are new.
         let mut index = self.0.index.lock();
-        let known = index.batches.remove(&hash);
-        let known = known.filter(|known| seen.last <= known.indexed_until);
-        let KnownBatch {
-            indexed_until,
-            mut positions,
-            ..
-        } = known.unwrap_or_else(|| {
-            let others = (0..batch.len()).filter(|&at| batch[at].series.key.target != name);
-            let positions = Vec::from_iter(others);
-            let indexed_until = seen.last + LABELS_INTERVAL;
-            let all = batch.iter().map(|point| &point.series);
-            let indexed = all.filter(|series| series.key.target != name || !is_of_host(series));
-            index
-                .labels
-                .add(indexed.map(|series| (&series.key, indexed_until)));
-            KnownBatch {
-                last: seen.last,
-                indexed_until,
-                positions,
-            }
-        });
+        let news = index.noted.sift(batch, &name, seen.last);
+        let first = news.first.iter().map(|point| &point.series);
+        let indexed = first.filter(|series| series.key.target != name || !is_of_host(series));
+        index
+            .labels
+            .add(indexed.map(|series| (&series.key, news.until)));
+
         let mut previous = None;
         let mut is_urgent = false;
-        positions.retain(|&at| {
-            let point = &batch[at];
+        for point in news.of_others {
             let key = &point.series.key;
-            let target = (&key.target, key.label(JOB));
-            let before = previous.replace((target, &key.metric));
+            let before = previous.replace((&key.target, key.label(JOB), &key.metric));
             // A scrape lists the series of each metric together.
             let is_new = before != previous && index.add(key, seen);
             is_urgent |= is_new
@@ -507,18 +469,6 @@ impl Held {
             if index.follow_moves(point) || is_new {
                 self.0.changed.notify_one();
             }
-            before.is_none_or(|(other, _)| other != target)
-        });
-        if (1..=BATCH_TARGETS_MAX).contains(&positions.len())
-            && index.batches.len() < KNOWN_BATCHES_MAX
-        {
-            positions.shrink_to_fit();
-            let known = KnownBatch {
-                last: seen.last,
-                indexed_until,
-                positions,
-            };
-            index.batches.insert(hash, known);
         }
 
         // Queries do not find an instance until then. Each time sets a bit, so it is soon rare.
@@ -843,8 +793,7 @@ impl Index {
                 self.catalogue = None;
             }
         }
-        self.batches
-            .retain(|_, batch| time.since(batch.last) < CURRENT);
+        self.noted.expire(time);
         for (name, job) in self.all_jobs() {
             version = version.wrapping_add(hasher.hash_one((name, &job.metrics)));
             for (instance, seen) in &job.instances {

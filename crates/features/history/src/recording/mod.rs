@@ -4,6 +4,7 @@ pub(crate) mod evictions;
 pub(crate) mod gaps;
 pub(crate) mod holdings;
 pub(crate) mod label_index;
+mod noted;
 pub(crate) mod recorder;
 pub(crate) mod renames;
 pub(crate) mod resumed;
