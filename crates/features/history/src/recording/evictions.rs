@@ -22,7 +22,7 @@ pub(crate) async fn advertise(cx: Context, worker: Worker) {
     let mut advertised = None;
     let mut start = None;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        worker.pause(CHECK_INTERVAL).await;
         if !has_archive(&cx.host.table()) {
             continue;
         }

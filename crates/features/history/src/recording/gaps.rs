@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 /// The advertised times are rounded up to a multiple of this, so that they seldom change.
 const ROUNDING: Millis = 600_000;
@@ -83,6 +84,8 @@ pub(crate) async fn advertise(cx: Context, worker: Worker, held: Held) {
     let mut saves = worker.saves();
     let mut exposed = held.exposed();
     loop {
+        saves.mark_unchanged();
+        let before = exposed.borrow().clone();
         let served = served_logs(&cx, &held);
         let read =
             move |store: &mut Store| Ok(GapNotice::of_store(store, &served, now().as_millis()));
@@ -95,12 +98,12 @@ pub(crate) async fn advertise(cx: Context, worker: Worker, held: Held) {
                 .advertise(Extension::GAPS, notice.map(GapNotice::encode));
         }
 
-        tokio::time::sleep(REVIEW_PAUSE).await;
-        let before = exposed.borrow().clone();
+        let earliest = Instant::now() + REVIEW_PAUSE;
         tokio::select! {
             _ = saves.changed() => {}
             _ = exposed.wait_for(|authors| *authors != before) => {}
         }
+        sleep_until(earliest).await;
     }
 }
 

@@ -1,7 +1,7 @@
 //! Feeds this node's samples, events and top processes to the store.
 
 use super::thinning::Thinning;
-use crate::store::worker::{Append, Worker};
+use crate::store::worker::{Append, SAVE_INTERVAL, Worker};
 use crate::{long_name, seconds, timestamp};
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use peermon_api::ProcessesResponse;
@@ -51,8 +51,6 @@ const MAIN_METRICS: [&str; 4] = [
     "peermon_filesystem_used_ratio",
     "peermon_health_score_ratio",
 ];
-/// Bounds what a crash loses, and what holders lack. Shorter intervals write more to the disk.
-const SAVE_INTERVAL: Duration = Duration::from_secs(14);
 /// A save that takes this long is reported in `peermon status`.
 const SAVE_TIMEOUT: Duration = Duration::from_mins(1);
 /// The interval of collectors that otherwise run only on demand. It gives four samples in
@@ -201,8 +199,7 @@ async fn save_periodically(cx: Context, worker: Worker) {
 /// Saves the store, and starts to synchronise it, because the holders can lose their power with this node.
 /// Failures of the store appear in `peermon status`.
 async fn save(worker: &Worker, is_syncing: &Arc<AtomicBool>) {
-    worker.save().await.ok();
-    if let Ok(Some(file)) = worker.run(|store| store.last_saved_file()).await
+    if let Ok(Some(file)) = worker.save_for_sync().await
         && !is_syncing.swap(true, Relaxed)
     {
         let is_syncing = Arc::clone(is_syncing);

@@ -11,12 +11,14 @@ use peermon_runtime::{Context, is_live, now};
 use peermon_storage::{LogSummary, Store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 /// The least and the longest time between two reviews.
 const REVIEW_PAUSE: Duration = Duration::from_millis(500);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(15);
+/// The time after which a review that has failed is repeated.
+const REVIEW_RETRY: Duration = Duration::from_secs(5);
 /// How long after its start a node expects holders to appear, and to finish returning its pages.
 const HOLDERS_WAIT: Duration = Duration::from_secs(25);
 const RESTORE_WAIT: Duration = Duration::from_mins(10);
@@ -113,18 +115,19 @@ impl Duties {
         let mut state = self.shared.state.subscribe();
         let mut arrivals = self.shared.worker.arrivals();
         loop {
+            table.mark_unchanged();
+            state.mark_unchanged();
             let before = arrivals.borrow().clone();
-            let (exposed, mut wait) = match self.review().await {
-                Ok(exposed) => (exposed, REVIEW_INTERVAL),
+            let (exposed, retry) = match self.review().await {
+                Ok(exposed) => (exposed, None),
                 Err(error) => {
                     tracing::debug!(%error, "cannot review the copies of history");
-                    (BTreeSet::new(), 10 * REVIEW_PAUSE)
+                    (BTreeSet::new(), Some(Instant::now() + REVIEW_RETRY))
                 }
             };
-            if let Some(from) = self.sends_from.filter(|from| *from > Instant::now()) {
-                wait = from - Instant::now();
-            }
-            sleep(REVIEW_PAUSE).await;
+            let due = self.sends_from.filter(|from| *from > Instant::now());
+            let due = due.or(retry);
+            let earliest = Instant::now() + REVIEW_PAUSE;
 
             // The first page of a log is news, and so is each page of one that queries read here.
             let is_news = |now: &Arrivals| {
@@ -135,8 +138,10 @@ impl Duties {
                 result = table.changed() => if result.is_err() { return },
                 _ = state.changed() => {}
                 _ = arrivals.wait_for(is_news) => {}
-                () = sleep(wait) => {}
+                () = sleep_until(due.unwrap_or(earliest)), if due.is_some() => {}
+                () = self.shared.worker.pause(REVIEW_INTERVAL) => {}
             }
+            sleep_until(earliest).await;
         }
     }
 

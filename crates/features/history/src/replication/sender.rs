@@ -176,7 +176,7 @@ impl Sender {
         tokio::select! {
             _ = arrivals.wait_for(has_new_page) => {}
             _ = state.wait_for(|state| self.receiver_generation(state) != generation) => {}
-            () = sleep(POLL_INTERVAL) => {}
+            () = self.shared.worker.pause(POLL_INTERVAL) => {}
         }
     }
 

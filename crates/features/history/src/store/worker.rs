@@ -17,6 +17,7 @@ use peermon_storage::{
     self as storage, Author, Damage, Keys, Limits, ProcessList, Store, TierCursor, TieredSeries,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +29,10 @@ use tokio::time::{timeout, timeout_at};
 /// The error of a node without a store.
 pub(crate) const HISTORY_OFF: &str = "history is off; set history.enabled = true on that node";
 
+/// Bounds what a crash loses, and what holders lack. Shorter intervals write more to the disk.
+pub(crate) const SAVE_INTERVAL: Duration = Duration::from_secs(14);
+/// How long periodic work waits for a save that is overdue.
+const SAVE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// The time limit for reading one node's store.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// For this long after the start, reads wait for the holders to return the pages that a crash has
@@ -87,7 +92,9 @@ impl Queue {
 /// The last page to arrive in each log, by its author.
 pub(crate) type Arrivals = BTreeMap<NodeId, PageId>;
 
-type Job = Box<dyn FnOnce(&mut StoreThread) + Send>;
+type Job = Box<dyn FnOnce(&mut StoreThread) -> Option<Reply> + Send>;
+/// Gives the result of a job to its caller.
+type Reply = Box<dyn FnOnce()>;
 
 /// A handle to the thread, which exits when all handles are dropped.
 #[derive(Clone)]
@@ -105,9 +112,10 @@ pub(crate) struct Worker {
 #[derive(Default)]
 struct Signals {
     arrivals: watch::Sender<Arrivals>,
-    /// Says that `arrivals` has changed. A task then tells its receivers, because each one that
-    /// the thread told itself would wake the runtime again.
-    has_arrivals: Notify,
+    /// Says that `arrivals` has changed, or that `has_saved` is set. A task then tells the
+    /// receivers, because each one that the thread told itself would wake the runtime again.
+    has_changes: Notify,
+    has_saved: AtomicBool,
     has_holders: AtomicBool,
     /// Whether [`StoreThread::refusal`] was `None` after the last job.
     is_accepting: AtomicBool,
@@ -149,7 +157,7 @@ impl Worker {
             return worker;
         }
 
-        cx.spawn(announce_arrivals(Arc::clone(&worker.signals)));
+        cx.spawn(announce_changes(Arc::clone(&worker.signals)));
         let directory = cx.host.state_dir().join(&config.directory);
         let queue = Arc::clone(&worker.queue);
         let mut owner = StoreThread {
@@ -360,9 +368,29 @@ impl Worker {
         self.signals.saves.subscribe()
     }
 
+    /// Waits for the last save within `interval`, so that periodic work shares its wake-up. If none
+    /// comes, it waits slightly longer than `interval`.
+    pub(crate) async fn pause(&self, interval: Duration) {
+        let earliest = tokio::time::Instant::now() + interval.saturating_sub(SAVE_INTERVAL);
+        let mut saves = self.saves();
+        let saved = async {
+            while saves.changed().await.is_ok() && tokio::time::Instant::now() < earliest {}
+        };
+        timeout(interval + SAVE_DELAY_MAX, saved).await.ok();
+    }
+
     /// Saves the store, or tries again to open it. Failures also appear in `peermon status`.
     pub(crate) async fn save(&self) -> Result<(), Error> {
         self.submit(StoreThread::save).await?
+    }
+
+    /// Like [`Worker::save`], and returns [`Store::last_saved_file`], even if only some pages were written.
+    pub(crate) async fn save_for_sync(&self) -> Result<Option<File>, Error> {
+        let save = |owner: &mut StoreThread| {
+            owner.save().ok();
+            owner.with_store(|store| store.last_saved_file())
+        };
+        self.submit(save).await?
     }
 
     /// Merges and deletes pages until no such work is due. Other jobs run meanwhile.
@@ -383,9 +411,12 @@ impl Worker {
     ) -> Result<T, Error> {
         let (sender, receiver) = oneshot::channel();
         let job: Job = Box::new(move |owner| {
-            if !sender.is_closed() {
-                sender.send(job(owner)).ok();
+            if sender.is_closed() {
+                return None;
             }
+            let result = job(owner);
+            let reply: Reply = Box::new(move || drop(sender.send(result)));
+            Some(reply)
         });
         let sent = self.jobs.send(job).await;
         sent.map_err(|_| Error::Unavailable(HISTORY_OFF.into()))?;
@@ -394,11 +425,22 @@ impl Worker {
     }
 }
 
-async fn announce_arrivals(signals: Arc<Signals>) {
+async fn announce_changes(signals: Arc<Signals>) {
     loop {
-        signals.has_arrivals.notified().await;
+        signals.has_changes.notified().await;
         signals.arrivals.send_modify(|_| ());
+        if signals.has_saved.swap(false, Ordering::Relaxed) {
+            signals.saves.send_replace(());
+        }
     }
+}
+
+/// Makes a job of work whose failures appear in `peermon status`.
+fn without_reply(work: fn(&mut StoreThread) -> Result<(), Error>) -> Job {
+    Box::new(move |owner| {
+        work(owner).ok();
+        None
+    })
 }
 
 /// The state of the thread.
@@ -428,7 +470,7 @@ impl StoreThread {
     /// Runs jobs until all handles are dropped. Slices of maintenance alternate with the jobs that
     /// have arrived in the meantime, so that neither can delay the other for long.
     fn serve(&mut self, queue: &Mutex<Queue>, mut jobs: mpsc::Receiver<Job>) {
-        self.run(queue, Box::new(|owner| drop(owner.save())));
+        self.run(queue, without_reply(StoreThread::save));
         while let Some(job) = self.next_job(queue, &mut jobs) {
             self.run(queue, job);
             for _ in 0..jobs.len() {
@@ -442,7 +484,7 @@ impl StoreThread {
     /// Waits for a job. If maintenance is due, it first runs at least one slice.
     fn next_job(&mut self, queue: &Mutex<Queue>, jobs: &mut mpsc::Receiver<Job>) -> Option<Job> {
         while std::mem::take(&mut self.needs_maintenance) {
-            self.run(queue, Box::new(|owner| drop(owner.maintain())));
+            self.run(queue, without_reply(StoreThread::maintain));
             match jobs.try_recv() {
                 Err(TryRecvError::Empty) => {}
                 result => return result.ok(),
@@ -456,13 +498,15 @@ impl StoreThread {
         let remains = self.with_store(|store| store.maintain(instant() + SLICE));
         self.needs_maintenance = matches!(remains, Ok(true));
         if !self.needs_maintenance {
-            self.signals.saves.send_replace(());
+            self.signals.has_saved.store(true, Ordering::Relaxed);
         }
         remains.map(drop)
     }
 
     /// Appends the queued data and runs a job. After a panic, the store is opened again, which
     /// loses the samples since the last save.
+    ///
+    /// The reply and the news of the job leave together, so that they wake the runtime only once.
     fn run(&mut self, queue: &Mutex<Queue>, job: Job) {
         let result = panic::catch(|| {
             panic::checkpoint("thread", "history");
@@ -477,9 +521,12 @@ impl StoreThread {
                 }
                 self.account_for_store();
             }
-            job(self);
+            let reply = job(self);
             self.account_for_store();
             self.report_changes();
+            if let Some(reply) = reply {
+                reply();
+            }
         });
         if result.is_err() {
             self.store = None;
@@ -560,8 +607,11 @@ impl StoreThread {
         }
     }
 
-    /// Tells the other tasks about new pages and about damage.
+    /// Tells the other tasks about saves, new pages and damage.
     fn report_changes(&mut self) {
+        if self.signals.has_saved.load(Ordering::Relaxed) {
+            self.signals.has_changes.notify_one();
+        }
         let Some(store) = &self.store else {
             return;
         };
@@ -571,7 +621,7 @@ impl StoreThread {
                 .eq(known.iter().map(|(id, page)| (*id, *page)));
             if !is_same {
                 *known = store.arrivals().collect();
-                self.signals.has_arrivals.notify_one();
+                self.signals.has_changes.notify_one();
             }
             false
         });
@@ -604,7 +654,6 @@ impl StoreThread {
         }
         self.report_retention(time);
         self.report_losses();
-        self.report_changes();
         saved
     }
 
