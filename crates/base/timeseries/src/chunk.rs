@@ -5,10 +5,9 @@
 //! numbered columns. One is left out if the others predict all its values,
 //! and a reader skips numbers that it does not know.
 
+mod long;
+
 use crate::Bucket;
-use pco::ChunkConfig;
-use pco::data_types::Number;
-use pco::standalone::{DecompressorItem, FileDecompressor, simple_compress};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -221,7 +220,7 @@ impl Integers<'_> {
                 _ => runs.push((difference, 1)),
             }
             if runs.len() > RUNS_MAX {
-                return Integers::Pco(compress(values).into());
+                return Integers::Pco(long::compress_integers(values).into());
             }
             previous = value;
         }
@@ -231,7 +230,7 @@ impl Integers<'_> {
     fn decode(&self) -> Option<Vec<i64>> {
         let runs = match self {
             Integers::Runs(runs) => runs,
-            Integers::Pco(bytes) => return decompress(bytes),
+            Integers::Pco(bytes) => return long::decompress(bytes, BUCKETS_MAX),
         };
 
         let mut values = Vec::new();
@@ -282,7 +281,7 @@ impl Floats<'_> {
             }
         }
         if values.len() > RUNS_MAX {
-            return Floats::Pco(compress(values).into());
+            return Floats::Pco(long::compress_floats(values).into());
         }
         let bits = values.iter().map(|value| value.to_bits().swap_bytes());
         let changes = bits.scan(0, |previous, bits| {
@@ -315,28 +314,9 @@ impl Floats<'_> {
                 };
                 Some(changes.iter().map(value).collect())
             }
-            Floats::Pco(bytes) => decompress(bytes),
+            Floats::Pco(bytes) => long::decompress(bytes, BUCKETS_MAX),
         }
     }
-}
-
-fn compress<T: Number>(values: &[T]) -> Vec<u8> {
-    simple_compress(values, &ChunkConfig::default()).expect("the default configuration is valid")
-}
-
-fn decompress<T: Number>(bytes: &[u8]) -> Option<Vec<T>> {
-    let (file, mut rest) = FileDecompressor::new(bytes).ok()?;
-    let mut values = Vec::new();
-    while let DecompressorItem::Chunk(mut part) = file.chunk_decompressor(rest).ok()? {
-        let start = values.len();
-        if part.n() > BUCKETS_MAX - start {
-            return None;
-        }
-        values.resize(start + part.n(), T::default());
-        part.read(&mut values[start..]).ok()?;
-        rest = part.into_src();
-    }
-    Some(values)
 }
 
 #[cfg(test)]
