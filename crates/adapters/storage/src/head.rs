@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{Range, RangeInclusive};
 use std::sync::{Arc, OnceLock};
 
-/// The part with the host's series that holders get every two seconds.
+/// The part with the host's series that holders also get between saves.
 pub(crate) const MAIN: &str = "main";
 /// The parts with the other series of the host and the daemon, and with those of small producers.
 pub(crate) const HOST: &str = "host";

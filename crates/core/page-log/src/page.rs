@@ -69,7 +69,7 @@ pub enum Content {
 /// The stages of merging, from the smallest pages to the largest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Level {
-    /// Two seconds, which are only sent to holders.
+    /// A few seconds, which are only sent to holders.
     Live,
     /// The time between two saves.
     Saved,

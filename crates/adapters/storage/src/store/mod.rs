@@ -87,7 +87,7 @@ impl Store {
         })
     }
 
-    /// Names the metrics whose samples holders get at each [`Store::tick`].
+    /// Names the metrics whose samples holders can get at each [`Store::tick`].
     pub fn set_main_metrics(&mut self, names: BTreeSet<String>) {
         self.recorder.naming.main_metrics = names;
     }
@@ -137,10 +137,15 @@ impl Store {
         self.recorder.append_processes(list);
     }
 
-    /// Saves the new events. If the node `has_holders`, it also makes pages that are only in memory:
+    /// Returns whether the next [`Store::tick`] has events to save, or samples of other producers to send.
+    pub fn has_urgent_data(&self) -> bool {
+        self.recorder.has_urgent_data()
+    }
+
+    /// Saves the new events. If the tick `is_sent` to holders, it also makes pages that are only in memory:
     /// of the main metrics, of the series of other producers, and of the latest process list.
-    pub fn tick(&mut self, now: i64, has_holders: bool) -> Result<()> {
-        let level = has_holders.then_some(Level::Live);
+    pub fn tick(&mut self, now: i64, is_sent: bool) -> Result<()> {
+        let level = is_sent.then_some(Level::Live);
         for page in self.recorder.cut(level, &self.author, now) {
             self.logs.insert(self.author.id, page);
         }

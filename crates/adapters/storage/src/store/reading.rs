@@ -25,7 +25,7 @@ pub(super) const UNHURRIED: Duration = Duration::from_secs(1);
 const LIST_TOLERANCE: i64 = 15;
 /// The samples that a batch of an export should have.
 const EXPORT_POINTS: f64 = 50_000.0;
-/// The numbers that a streamed batch has at least. A log takes about one each second.
+/// The numbers that a streamed batch has at least. A log takes one every few seconds.
 const STREAMED_NUMBERS: Number = 1800;
 
 /// A view of all that a store can read: its pages, and the data that is not in a page yet.

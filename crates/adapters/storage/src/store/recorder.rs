@@ -1,6 +1,6 @@
 //! Numbers what the node records, and makes the smallest pages of it.
 
-use crate::head::{Head, Naming};
+use crate::head::{Head, MAIN, Naming};
 use crate::page::{Author, Page, PageWriter, Record};
 use crate::read::ProcessList;
 use parking_lot::Mutex;
@@ -135,6 +135,12 @@ impl Recorder {
 
     pub(super) fn unsaved_lists(&self) -> &[Record] {
         &self.lists
+    }
+
+    /// See [`Store::has_urgent_data`](super::Store::has_urgent_data).
+    pub(super) fn has_urgent_data(&self) -> bool {
+        let parts = self.head.lock().changed_parts(self.unsent, false);
+        !self.events.is_empty() || parts.iter().any(|part| part != MAIN)
     }
 
     /// Makes the next pages the first of a new log.

@@ -362,6 +362,34 @@ fn holder_returns_the_seconds_that_a_crash_has_lost() -> Result<(), Error> {
 }
 
 #[test]
+fn main_metrics_can_wait_and_leave_with_the_next_urgent_data() -> Result<(), Error> {
+    let (mut node, mut holder) = node_and_holder()?;
+    node.store.set_main_metrics(["vital".into()].into());
+    let vital = node.own("vital", Principal::Host);
+    let polled = node.own("polled", Principal::Source("job".into()));
+    let start = node.now;
+    for (second, series) in (0..).zip([&vital, &vital, &polled]) {
+        assert!(!node.store.has_urgent_data());
+        node.store.tick(start + second, false)?;
+        node.store.append(&[Point {
+            series: Arc::clone(series),
+            time: Timestamp::from_seconds((start + second) as f64),
+            value: 7.0,
+        }]);
+    }
+    assert!(node.store.has_urgent_data());
+    node.now += 3;
+    node.store.tick(node.now, true)?;
+    assert!(!node.store.has_urgent_data());
+
+    node.send(1, &mut holder)?;
+    let totals = holder.totals(1)?;
+    let copied = (totals["n1 vital"], totals["n1 polled"]);
+    assert_eq!(copied, ((2, 14.0), (1, 7.0)));
+    Ok(())
+}
+
+#[test]
 fn restored_backup_that_merges_the_same_pages_again_counts_them_once() -> Result<(), Error> {
     let (mut node, mut holder) = node_and_holder()?;
     let backup = node.backup();

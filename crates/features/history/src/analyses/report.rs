@@ -5,9 +5,8 @@ use crate::reading::Queries;
 use crate::reading::context::scope::{Scope, time_range};
 use crate::reading::request::select::{Selected, select};
 use crate::reading::types::window::{SECONDS_MAX, Window};
-use crate::recording::recorder::{
-    HEARTBEAT, MEMORY_TOTAL, TICK, USER_CPUS, USER_LABEL, USER_MEMORY,
-};
+use crate::recording::recorder::{HEARTBEAT, TICK, USER_CPUS, USER_LABEL, USER_MEMORY};
+use crate::recording::signals::MEMORY_TOTAL;
 use crate::{bucket_time, ceil_seconds, host_selector, long_name, seconds, timestamps};
 use peermon_api::gpus::{USER_HELD, USER_HELD_IDLE};
 use peermon_api::{Caller, Error};

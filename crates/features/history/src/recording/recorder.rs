@@ -1,9 +1,12 @@
 //! Feeds this node's samples, events and top processes to the store.
 
+use super::signals::{Capacity, MEMORY_TOTAL};
 use super::thinning::Thinning;
+use super::urgency::Urgency;
 use crate::store::worker::{Append, SAVE_INTERVAL, Worker};
 use crate::{long_name, seconds, timestamp};
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use peermon_api::ProcessesResponse;
 use peermon_api::hardware::KERNEL_WARNING;
 use peermon_model::{Metric, Point, Principal, Selector, Unit, vitals};
@@ -17,10 +20,8 @@ use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
-/// The time between process lists, and between the pages of main metrics that holders get.
+/// The time between process lists, and the least between the pages that holders get before a save.
 pub(crate) const TICK: Duration = Duration::from_secs(2);
-/// The fact that holds the size of the memory.
-pub(crate) const MEMORY_TOTAL: &str = "mem.total";
 /// The label of [`USER_CPUS`] and [`USER_MEMORY`].
 pub(crate) const USER_LABEL: &str = "user";
 
@@ -61,7 +62,7 @@ const PAUSE_MAX: i64 = 10;
 /// The series of a user end this long after the user was last among the top ones.
 const SERIES_TTL: Duration = Duration::from_secs(10);
 
-/// Returns the metrics that can explain why a node stopped. Holders get them every [`TICK`].
+/// Returns the metrics that can explain why a node stopped. [`Urgency`] says when holders get them.
 pub(crate) fn main_metrics() -> BTreeSet<String> {
     let vitals = vitals::VITALS.iter().map(|vital| vital.name);
     let recorded = [&HEARTBEAT, &USER_CPUS, &USER_MEMORY].map(|metric| &*metric.name);
@@ -70,7 +71,7 @@ pub(crate) fn main_metrics() -> BTreeSet<String> {
 }
 
 /// Since when this node has run without being asleep or away.
-pub(crate) type PresentSince = Arc<parking_lot::Mutex<peermon_model::Timestamp>>;
+pub(crate) type PresentSince = Arc<Mutex<peermon_model::Timestamp>>;
 
 /// Starts recording, which also keeps `present_since` up to date.
 pub(crate) fn start(cx: &Context, worker: &Worker, present_since: PresentSince) {
@@ -79,7 +80,10 @@ pub(crate) fn start(cx: &Context, worker: &Worker, present_since: PresentSince) 
     });
     let mut thinning = Thinning::default();
     let intervals = cx.idle_intervals.subscribe();
+    let urgency = Arc::new(Mutex::new(Urgency::new()));
+    let watcher = Arc::clone(&urgency);
     let batches = batches.map_ok(move |batch| {
+        watcher.lock().handle_batch(&batch);
         if !batch
             .first()
             .is_some_and(|point| point.series.is_from_host())
@@ -129,6 +133,7 @@ pub(crate) fn start(cx: &Context, worker: &Worker, present_since: PresentSince) 
             producer: Principal::Daemon,
             previous: 0,
             present_since: Arc::clone(&present_since),
+            urgency: Arc::clone(&urgency),
         };
         sampler.run(worker, Arc::clone(&warned))
     });
@@ -219,6 +224,7 @@ struct Sampler {
     /// The time of the previous tick.
     previous: i64,
     present_since: PresentSince,
+    urgency: Arc<Mutex<Urgency>>,
 }
 
 impl Sampler {
@@ -234,7 +240,8 @@ impl Sampler {
             worker.append(self.sample(seconds(now())));
             // Let the published samples reach the queue first.
             tokio::task::yield_now().await;
-            timeout(TICK, worker.tick()).await.ok();
+            let is_urgent = self.is_urgent();
+            timeout(TICK, worker.tick(is_urgent)).await.ok();
 
             tokio::select! {
                 () = ticker.tick() => {}
@@ -242,6 +249,15 @@ impl Sampler {
                 () = warned.notified(), if !std::mem::take(&mut was_early) => was_early = true,
             }
         }
+    }
+
+    fn is_urgent(&self) -> bool {
+        let table = self.cx.host.table();
+        let me = table.node(&table.me);
+        let capacity = me.map(|me| Capacity::of(&me.record.facts));
+        self.urgency
+            .lock()
+            .handle_tick(capacity.unwrap_or_default())
     }
 
     fn sample(&mut self, time: i64) -> Append {

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -49,6 +49,8 @@ const READS_MAX: usize = JOBS_MAX / 2;
 const READS_PER_NODE_MAX: usize = 1;
 /// The queue may take this fraction of what is free for recording. The store gets the rest.
 const QUEUE_DIVISOR: usize = 4;
+/// A queue that is fuller than this fraction is emptied at the next tick.
+const QUEUE_TICK_DIVISOR: usize = 8;
 /// The memory that lists the pages of other nodes. Replication has the least even if the ledger is
 /// full. Two years of a log with 40 parts take 13 MB.
 const INDEX_BYTES_MIN: usize = 8 << 20;
@@ -117,6 +119,9 @@ struct Signals {
     has_changes: Notify,
     has_saved: AtomicBool,
     has_holders: AtomicBool,
+    /// Counts the appends that must not wait for a save, and those that a tick has handled.
+    urgent_appends: AtomicU64,
+    ticked_appends: AtomicU64,
     /// Whether [`StoreThread::refusal`] was `None` after the last job.
     is_accepting: AtomicBool,
     is_restored: watch::Sender<bool>,
@@ -140,7 +145,7 @@ impl Keys for HostKeys {
 }
 
 impl Worker {
-    /// Starts the thread. If history is off, there is no thread and every job fails. Holders get
+    /// Starts the thread. If history is off, there is no thread and every job fails. Holders can get
     /// the `main_metrics` at each [`Worker::tick`].
     pub(crate) fn start(cx: &Context, config: &Config, main_metrics: BTreeSet<String>) -> Worker {
         let (jobs, receiver) = mpsc::channel::<Job>(JOBS_MAX);
@@ -210,6 +215,12 @@ impl Worker {
         let events = data.events.iter().map(|event| event_bytes("", event));
         let bytes = queue.memory.bytes() + (weight * size_of::<Point>()).max(events.sum());
         queue.weight += weight;
+        let is_urgent = !data.events.is_empty()
+            || data.points.iter().any(|point| !point.series.is_built_in())
+            || queue.weight > queue.weight_max() / QUEUE_TICK_DIVISOR;
+        if is_urgent {
+            self.signals.urgent_appends.fetch_add(1, Ordering::Relaxed);
+        }
         queue.appends.push(data);
         queue.memory.set(bytes);
     }
@@ -337,11 +348,22 @@ impl Worker {
         *self.signals.damage.lock()
     }
 
-    /// Saves the new events, and makes pages of the newest data for the holders.
-    pub(crate) async fn tick(&self) -> Result<(), Error> {
-        let has_holders = self.signals.has_holders.load(Ordering::Relaxed);
-        self.run(move |store| store.tick(seconds(now()), has_holders))
-            .await
+    /// Saves the new events, and makes pages of the newest data for the holders. The host's own data
+    /// waits for the save and does not wake the thread, unless it `is_urgent` or other data is sent.
+    pub(crate) async fn tick(&self, is_urgent: bool) -> Result<(), Error> {
+        let signals = &self.signals;
+        let has_holders = signals.has_holders.load(Ordering::Relaxed);
+        let appends = signals.urgent_appends.load(Ordering::Relaxed);
+        let has_appends = appends != signals.ticked_appends.load(Ordering::Relaxed);
+        if has_appends || (has_holders && is_urgent) {
+            let tick = move |store: &mut Store| {
+                let is_sent = has_holders && (is_urgent || store.has_urgent_data());
+                store.tick(seconds(now()), is_sent)
+            };
+            self.run(tick).await?;
+            signals.ticked_appends.store(appends, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Waits until the member `node` may read.

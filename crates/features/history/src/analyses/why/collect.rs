@@ -1,7 +1,7 @@
 //! Collects the history that explains why a node is slow or has stopped.
 
 use crate::analyses::compare;
-use crate::analyses::why::saturation::{Metrics, SIGNALS, assess};
+use crate::analyses::why::saturation::{Metrics, assess};
 use crate::analyses::why::summary::{Question, summarise};
 use crate::analyses::why::{Capacity, RECENT, consumers, outage, worst};
 use crate::api::{
@@ -13,7 +13,8 @@ use crate::reading::context::scope::{Scope, time_range};
 use crate::reading::request::select::{Selected, select};
 use crate::reading::request::{events, processes};
 use crate::reading::types::window::{SECONDS_MAX, Window};
-use crate::recording::recorder::{HEARTBEAT, MEMORY_TOTAL};
+use crate::recording::recorder::HEARTBEAT;
+use crate::recording::signals::{MEMORY_TOTAL, SIGNALS};
 use crate::store::worker::READ_TIMEOUT;
 use crate::{bucket_time, host_selector, seconds, timestamp, timestamps};
 use peermon_api::compare::{Compare, ComparisonFinding};
@@ -324,17 +325,11 @@ fn to_metrics(reads: impl IntoIterator<Item = Selected>) -> Metrics {
 }
 
 fn capacity(facts: Option<&Facts>, metrics: &Metrics) -> Capacity {
-    let fact = |name: &str| facts?.number(name);
+    let present = facts.map(Capacity::of).unwrap_or_default();
     let recorded = metrics.get(MEMORY_TOTAL).and_then(|points| points.last());
-    let all = facts.into_iter().flat_map(Facts::iter);
-    let bits: f64 = all
-        .filter(|fact| fact.kind.name == "nic.{}.speed")
-        .filter_map(|fact| fact.value.number())
-        .sum();
     Capacity {
-        cpus: fact("cpu.threads"),
-        memory: recorded.map(|point| point.1).or(fact(MEMORY_TOTAL)),
-        network: (bits > 0.0).then_some(bits / 8.0),
+        memory: recorded.map(|point| point.1).or(present.memory),
+        ..present
     }
 }
 

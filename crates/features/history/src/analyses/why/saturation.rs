@@ -2,6 +2,7 @@
 
 use super::{Capacity, RECENT};
 use crate::api::{Period, Resource, ResourceReport, ResourceSignal};
+use crate::recording::signals::SIGNALS;
 use crate::{seconds, timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,26 +23,6 @@ const VALUE_SECONDS: i64 = 30;
 const USUAL_SECONDS_MIN: i64 = 300;
 /// Seconds for which a memory shortage ranks first, because it also loads the disks and CPUs.
 const MEMORY_FIRST_SECONDS: i64 = 3600;
-
-/// The resources, metrics, names and thresholds. A resource's signals are adjacent.
-pub(crate) const SIGNALS: [(Resource, &str, &str, f64); 11] = [
-    (Resource::Cpu, "cpu.busy", "CPU usage", 0.9),
-    (Resource::Memory, "mem.available", "memory usage", 0.9),
-    (Resource::Memory, "pressure.memory", "memory pressure", 0.1),
-    (Resource::Disk, "disk.busy", "disk busy time", 0.8),
-    (Resource::Disk, "pressure.io", "I/O pressure", 0.4),
-    (Resource::Space, "fs.used.max", "file system usage", 0.95),
-    (Resource::Network, "net.rx.rate", "inbound link usage", 0.85),
-    (
-        Resource::Network,
-        "net.tx.rate",
-        "outbound link usage",
-        0.85,
-    ),
-    (Resource::Gpu, "gpu.busy", "GPU usage", 0.95),
-    (Resource::Gpu, "gpu.mem.used", "GPU memory usage", 0.95),
-    (Resource::Hypervisor, "cpu.steal", "CPU steal time", 0.1),
-];
 
 /// Reports on each resource that has recent data, starting with the likeliest cause of a problem.
 pub(crate) fn assess(metrics: &Metrics, capacity: Capacity, time: i64) -> Vec<ResourceReport> {
@@ -108,14 +89,9 @@ fn had_free_memory(metrics: &Metrics, capacity: Capacity, period: Period) -> boo
 
 /// Returns a metric as the used fraction of its resource, or nothing if the capacity is unknown.
 fn ratios(metrics: &Metrics, metric: &str, capacity: Capacity) -> Vec<(i64, f64)> {
-    let ratio = |value: f64| match metric {
-        "mem.available" => Some(1.0 - value / capacity.memory?),
-        "net.rx.rate" | "net.tx.rate" => Some(value / capacity.network?),
-        _ => Some(value),
-    };
     let points = metrics.get(metric).into_iter().flatten();
     points
-        .filter_map(|&(time, value)| Some((time, ratio(value).filter(|r| r.is_finite())?)))
+        .filter_map(|&(time, value)| Some((time, capacity.ratio(metric, value)?)))
         .collect()
 }
 
