@@ -155,16 +155,18 @@ impl Pump {
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut remainder = 0;
         while remainder < REMAINDER_BYTES_MAX && !self.is_closed.load(Ordering::Relaxed) {
+            // The kernel looks at them in order. A job can write and end between the two looks, so
+            // only an empty file after the end means that nothing is left.
             let mut files = [
-                PollFd::new(&self.file, PollFlags::IN),
                 PollFd::new(&self.has_ended, PollFlags::IN),
+                PollFd::new(&self.file, PollFlags::IN),
             ];
             match poll(&mut files, None::<&Timespec>) {
                 Err(Errno::INTR) => continue,
-                Ok(_) if !files[0].revents().is_empty() => {}
+                Ok(_) if !files[1].revents().is_empty() => {}
                 _ => return,
             }
-            let has_ended = !files[1].revents().is_empty();
+            let has_ended = !files[0].revents().is_empty();
 
             let Ok(count @ 1..) = self.file.read(&mut buffer) else {
                 return;
