@@ -192,7 +192,12 @@ impl<'a, 'b> Execution<'a, 'b> {
     /// Passes a first SIGINT on to the running parts. Returns `false` if a signal ends the job instead.
     fn handle_signal(&mut self, output: &mut Output<'_>) -> Result<bool, Failure> {
         let signal = self.job.stop.load(Ordering::Relaxed);
-        let is_running = |part: &Part| part.link.is_some() && matches!(part.stage, Stage::Running);
+        let is_running = |part: &Part| match part.stage {
+            Stage::Running => part.link.is_some(),
+            // The command starts before the notice of that arrives.
+            Stage::Released { .. } => !self.job.args.detach,
+            _ => false,
+        };
         let is_first = self.interrupted.is_none() && self.parts.iter().any(is_running);
         let is_repeated = self
             .interrupted
@@ -534,6 +539,10 @@ impl<'a, 'b> Execution<'a, 'b> {
         obstacle: Obstacle,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
+        if self.interrupted.is_some() {
+            return self.end(index, End::Outcome(JobOutcome::cancelled()), output);
+        }
+
         let args = self.job.args;
         self.parts[index].close();
         self.parts[index].stage = Stage::Queued;
