@@ -6,7 +6,7 @@ use super::{TIMEOUT, wait_until_eligible, with_cluster, with_openssh};
 use anyhow::{Context, Result, ensure};
 use peermon_api::ConnectionExt;
 use peermon_jobs::api::{JobOutcome, JobState, UpdateJob};
-use peermon_testbed::wait_for;
+use peermon_testbed::{contains, eventually, squeeze, wait_for};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -44,7 +44,7 @@ fn check_jobs_outlast_failing_logins(version: OpenSsh) {
 
         wait_for("the reason", TIMEOUT, || {
             let report = shell(env, &format!("peermon job {}", ids[11])).unwrap_or_default();
-            let report = peermon_testbed::squeeze(&report.replace('\n', " "));
+            let report = squeeze(&report.replace('\n', " "));
             let has_reasons =
                 report.contains("Permission denied") && report.contains("node-2: drained");
             has_reasons.ok_or(report)
@@ -65,6 +65,11 @@ fn check_jobs_outlast_failing_logins(version: OpenSsh) {
 
         env.stop_server(0);
         let id = submit(env, "late", "--ssh-option=-oControlPath=none -- true")?;
+        // The first attempt can come after the submission has returned.
+        eventually("the refused login", || {
+            let report = shell(env, &format!("peermon job {id}"))?;
+            contains(&squeeze(&report.replace('\n', " ")), "Connection refused")
+        })?;
         env.restart_server(0)?;
         shell(env, &format!("peermon job wait {id}"))?;
         let job = await_job(cluster, "late", JobState::Finished, "exit 0")?;
@@ -147,6 +152,7 @@ fn job_keeps_its_grant_while_any_of_it_may_run() {
     with_cluster(&[], |env, cluster| {
         let script = "'echo $PPID > supervisor; until test -e end; do sleep 0.1; done'";
         let id = submit(env, "cut", &format!("-w node-2 --cpus 8 -- {script}"))?;
+        shell(env, "until test -s supervisor; do sleep 0.1; done")?;
         cluster.testbed.partition(&[1])?;
         await_job(cluster, "cut", JobState::Unknown, "no answer from node-2")?;
         let mut wait = env.command(&["peermon", "job", "wait", &id]).spawn()?;
@@ -170,10 +176,7 @@ fn job_keeps_its_grant_while_any_of_it_may_run() {
         };
         cluster.daemons[0].client().call(&forged)?;
         cluster.testbed.heal()?;
-        shell(
-            env,
-            "until test -s supervisor; do sleep 0.1; done; kill -KILL $(cat supervisor)",
-        )?;
+        shell(env, "kill -KILL $(cat supervisor)")?;
         cluster.daemons[1].kill()?;
         cluster.daemons[1].restart()?;
         wait_until_eligible(cluster)?;

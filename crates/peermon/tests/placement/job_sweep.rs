@@ -25,12 +25,14 @@ const GPUS: usize = 2;
 const BATCH: usize = 4;
 /// A node that has failed several logins is avoided for minutes.
 const SWEEP_TIMEOUT: Duration = Duration::from_mins(10);
-/// Its arguments are the log, its name, its seconds and its exit status.
-const JOB: &str = r#"log() { echo "$3 $2 $(hostname)/$CUDA_VISIBLE_DEVICES" >> "$1"; }
+/// Its arguments are the log, its name, its seconds and its exit status. A cancellation signals all its
+/// processes, so `log` starts none. A process that ignores SIGTERM gets SIGHUP.
+const JOB: &str = r#"read -r node < /proc/sys/kernel/hostname
+log() { echo "$3 $2 $node/$CUDA_VISIBLE_DEVICES" >> "$1"; }
 trap 'log "$1" "$2" stop; exit 1' TERM
 log "$1" "$2" start
 sleep "$3" & wait $!
-trap '' TERM
+trap '' TERM HUP
 log "$1" "$2" end
 exit "$4"
 "#;

@@ -231,6 +231,13 @@ fn waiting_jobs_keep_their_order_and_running_ones_their_grants_across_a_restart(
         await_job(cluster, "a", JobState::Waiting, "1st")?;
         await_job(cluster, "e", JobState::Waiting, "4th")?;
         await_room(cluster, 3, 0)?;
+        // The second daemon learns of these jobs from the first one's record, which also has its labels.
+        shell(env, "peermon config set labels.resumed yes --nodes node-1")?;
+        wait_for("the first daemon's latest record", TIMEOUT, || {
+            let facts = cluster.view(1, 0)?.facts;
+            let is_latest = facts.contains_key("label.resumed");
+            is_latest.ok_or(format!("{facts:?}"))
+        })?;
 
         assert_eq!(
             shell(env, "touch end; peermon job wait; cat order")?,

@@ -52,8 +52,8 @@ impl OpenSsh {
     }
 }
 
-/// Time limit per command; generous enough for a heavily loaded machine.
-const TIMEOUT_SECONDS: &str = "60";
+/// Ends a command that hangs. One can span several waits of a test, or the pauses after failed logins.
+const TIMEOUT_SECONDS: &str = "300";
 
 /// Runs commands on the first host with SSH access to all hosts. Stops the servers on drop.
 pub(crate) struct SshEnv {
