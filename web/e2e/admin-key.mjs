@@ -36,6 +36,8 @@ try {
   await page.getByLabel("URL").fill("http://127.0.0.1:9/hook");
   await page.getByLabel("Only record messages").check();
   await click(page, "Save receiver");
+  // The list can show the receiver while its first form is still open.
+  await page.getByText("Saved the receiver hook.").waitFor();
   await click(page, "Edit");
   await page.getByLabel("Lowest severity").selectOption("critical");
   await click(page, "Save receiver");

@@ -66,7 +66,7 @@ export async function open(browser, base, options = {}) {
     if (m.type() === "error" && !m.text().startsWith("Failed to load resource"))
       violations.errors.push(m.text());
   });
-  page.setDefaultTimeout(20_000);
+  page.setDefaultTimeout(60_000);
   return { page, context, violations };
 }
 

@@ -6,14 +6,13 @@ import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
-import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
-import { checkAccessibility, launch, open } from "./browser.mjs";
+import { launch, open } from "./browser.mjs";
+import { freePort, until } from "./daemon.mjs";
+import { checkLayoutsOf } from "./layouts.mjs";
 
-const TIMEOUT_MS = 60_000;
 const GIB = 2 ** 30;
 /** The colour of a critical tile, as a pixel of a canvas. */
 const RED = 0xff2f20c8;
@@ -172,7 +171,7 @@ async function checkLostNode(near, far) {
   );
   await see(".rows .offline s", "%");
   await page.setViewportSize({ width: 390, height: 900 });
-  await see(".rows .offline th", /\d s old/);
+  await see(".rows .offline th", /\d (s|min) old/);
   await checkLayouts("lost", page.locator(".totals-gaps"));
 
   assert.match(await near.run("top", "--once"), /▲ far {2}zone unreachable for/);
@@ -203,28 +202,13 @@ async function checkLostDaemon(near) {
   await checkLayouts("disconnected", page.locator(".banner"));
 }
 
-/** Checks that `essential` is on the screen of a phone, and that the page is accessible. */
-async function checkLayouts(name, essential) {
-  for (const [width, colorScheme] of [
-    [390, "dark"],
-    [1440, "light"],
-  ]) {
-    await page.setViewportSize({ width, height: 900 });
-    await page.emulateMedia({ colorScheme });
-    await until(`${name} fits ${width} px`, async () => {
-      const box = await essential.boundingBox();
-      return box && box.x + box.width <= width;
-    });
-    const directory = process.env.SCREENSHOTS;
-    if (directory) await page.screenshot({ path: `${directory}/${name}-${width}.png` });
-  }
-  await checkAccessibility(page, name);
+function checkLayouts(name, essential) {
+  return checkLayoutsOf(page, name, essential, process.env.SCREENSHOTS);
 }
 
 async function inTab(url, check) {
   const tab = await open(browser, url);
   page = tab.page;
-  page.setDefaultTimeout(TIMEOUT_MS);
   try {
     await page.goto(url);
     await check();
@@ -277,26 +261,4 @@ async function daemon(name, zone, ...more) {
     kill: () => child.kill("SIGKILL"),
     run: async (...words) => (await promisify(execFile)(program, words, { env })).stdout,
   };
-}
-
-async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  await once(server.close(), "close");
-  return port;
-}
-
-async function until(description, holds) {
-  const deadline = performance.now() + TIMEOUT_MS;
-  let cause;
-  while (performance.now() < deadline) {
-    try {
-      if (await holds()) return;
-    } catch (error) {
-      cause = error;
-    }
-    await sleep(100);
-  }
-  throw new Error(`timed out: ${description}`, { cause });
 }

@@ -1,6 +1,7 @@
 // Runs single daemons, for tests that do not need the demo's five.
 
 import { execFile, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
@@ -9,6 +10,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
 const TIMEOUT_MS = 60_000;
+/** The kernel gives none of these to another socket, and the tests in Rust use lower ones. */
+const PORTS = { first: 32_000, end: 32_768 };
 
 /**
  * Starts a daemon with a cluster of its own, whose files are below `directory`. The programs in
@@ -65,10 +68,19 @@ export async function until(description, holds) {
   throw new Error(`timed out: ${description}`, { cause });
 }
 
-async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
-  await once(server, "listening");
-  const { port } = server.address();
-  await once(server.close(), "close");
-  return port;
+/** Returns a port that no other script gets until this one exits, so a daemon can restart on it. */
+export async function freePort() {
+  for (;;) {
+    const port = randomInt(PORTS.first, PORTS.end);
+    const claim = createServer().unref();
+    const trial = createServer();
+    try {
+      await once(claim.listen(`\0peermon-e2e-port-${port}`), "listening");
+      await once(trial.listen(port, "127.0.0.1"), "listening");
+      await once(trial.close(), "close");
+      return port;
+    } catch (error) {
+      if (error.code !== "EADDRINUSE") throw error;
+    }
+  }
 }

@@ -7,8 +7,9 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
-import { checkAccessibility, launch, open } from "./browser.mjs";
+import { launch, open } from "./browser.mjs";
 import { startDaemon, until } from "./daemon.mjs";
+import { checkLayoutsOf } from "./layouts.mjs";
 
 const RULES = `
 groups:
@@ -43,7 +44,6 @@ const questions = [];
 try {
   await worker.run("join", /pm1-\S+/.exec(await head.run("invite"))[0]);
   await importFiles();
-  page.setDefaultTimeout(60_000);
   page.on("dialog", (dialog) => {
     questions.push(dialog.message());
     return dialog.accept();
@@ -339,21 +339,6 @@ async function api(path, body) {
   return JSON.parse(text);
 }
 
-/** Checks that `essential` fits a phone, and that the page is accessible. */
-async function checkLayouts(name, essential) {
-  for (const [width, colorScheme] of [
-    [390, "dark"],
-    [1440, "light"],
-  ]) {
-    await page.setViewportSize({ width, height: 900 });
-    await page.emulateMedia({ colorScheme });
-    await until(`${name} fits ${width} px`, async () => {
-      const box = await essential.boundingBox();
-      return box && box.x + box.width <= width;
-    });
-    if (!screenshots) continue;
-    await essential.evaluate((element) => element.scrollIntoView({ block: "center" }));
-    await page.screenshot({ path: `${screenshots}/${name}-${width}.png` });
-  }
-  await checkAccessibility(page, name);
+function checkLayouts(name, essential) {
+  return checkLayoutsOf(page, name, essential, screenshots);
 }

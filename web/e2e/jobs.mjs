@@ -7,10 +7,10 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { request } from "node:http";
 import { tmpdir, userInfo } from "node:os";
 import { join, resolve } from "node:path";
-import { checkAccessibility, launch, open } from "./browser.mjs";
+import { launch, open } from "./browser.mjs";
 import { startDaemon, until } from "./daemon.mjs";
+import { checkLayoutsOf } from "./layouts.mjs";
 
-const TIMEOUT_MS = 60_000;
 const GIB = 2 ** 30;
 /** More jobs than one list shows. */
 const SWEEP_JOBS = 520;
@@ -22,9 +22,9 @@ const daemon = await startGpuNode();
 const { home, socket, url, run: peermon } = daemon;
 const browser = await launch();
 try {
-  await until("the GPUs are free", async () => (await api("gpus")).gpus.length === 2);
+  // A job that the table has no GPU for is refused, and does not wait.
+  await until("the table has the GPUs", () => peermon("best", "--gpus", "2"));
   const { page, violations } = await open(browser, url);
-  page.setDefaultTimeout(TIMEOUT_MS);
   const holder = await submit("holder", "--gpu-model", "a100");
   const byModel = await submit("by-model", "--gpu-model", "a100");
   const byMemory = await submit("by-memory", "--gpu-mem", "40G");
@@ -152,21 +152,8 @@ async function checkFilters(page) {
   assert.equal(await rows.count(), 1);
 }
 
-/** Checks that `essential` is on the screen of a phone, and that the page is accessible. */
-async function checkLayouts(page, name, essential) {
-  for (const [width, colorScheme] of [
-    [390, "dark"],
-    [1440, "light"],
-  ]) {
-    await page.setViewportSize({ width, height: 900 });
-    await page.emulateMedia({ colorScheme });
-    await until(`${name} fits ${width} px`, async () => {
-      const box = await essential.boundingBox();
-      return box && box.x + box.width <= width;
-    });
-    if (screenshots) await page.screenshot({ path: `${screenshots}/${name}-${width}.png` });
-  }
-  await checkAccessibility(page, name);
+function checkLayouts(page, name, essential) {
+  return checkLayoutsOf(page, name, essential, screenshots);
 }
 
 function fact(page, name) {

@@ -9,7 +9,6 @@ const browser = await launch();
 try {
   const [a, b] = demo.nodes.values();
   const { page, violations } = await open(browser, a.http.replace(/\/$/, ""));
-  page.setDefaultTimeout(60_000);
   await page.goto(demo.adminUrl);
   await page.getByLabel("Sections").getByRole("link", { name: "Network", exact: true }).click();
 

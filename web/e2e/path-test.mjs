@@ -7,7 +7,6 @@ const base = process.argv[2];
 const browser = await launch();
 try {
   const { page, violations } = await open(browser, base);
-  page.setDefaultTimeout(60_000);
   await page.goto(base);
   await page.getByRole("button", { name: "Start test" }).click();
   console.log(await page.locator("#summary").or(page.getByText("The test failed")).textContent());

@@ -7,7 +7,6 @@ const [url, command] = process.argv.slice(2);
 const browser = await launch();
 try {
   const { page, violations } = await open(browser, new URL(url).origin);
-  page.setDefaultTimeout(60_000);
   await page.goto(url);
   await page.getByRole("link", { name: "Processes" }).click();
   await page.getByRole("row", { name: command }).first().waitFor();
