@@ -10,8 +10,7 @@ use crate::commands::run::targets::to_target;
 use crate::hosts::{host_of_each, is_host_name};
 use crate::output::{Output, sanitise};
 use peermon_access::api::WhoAmI;
-use peermon_api::{ConnectionExt, Error, GetNode, NodesQuery, Role};
-use peermon_client::Client;
+use peermon_api::{Connection, ConnectionExt, Error, GetNode, NodesQuery, Role};
 use peermon_expr::nodeset;
 use peermon_jobs::api::{CancelJobs, JobEnding, JobOutcome, JobState, JobTotals, UpdateJob};
 use peermon_supervisor::client::{Cancellation, Notice, Order};
@@ -72,7 +71,11 @@ struct Report {
     failed: BTreeMap<String, String>,
 }
 
-pub(super) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn run(
+    args: &Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let (mut jobs, excess) = match (args.all, &args.nodes) {
         (true, _) => select::own_active(client, output)?,
         (false, Some(_)) => (select::find(client, &args.ids)?.jobs, None),
@@ -110,7 +113,7 @@ pub(super) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
 
 struct Canceller<'a> {
     args: &'a Args,
-    client: &'a Client,
+    client: &'a dyn Connection,
     /// By job ID.
     reports: BTreeMap<String, Report>,
     /// See [`peermon_jobs::api::CancelledJobs::unanswered`].

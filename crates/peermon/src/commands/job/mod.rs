@@ -4,6 +4,8 @@ mod cancel;
 pub(super) mod list;
 mod report;
 mod select;
+#[cfg(test)]
+mod tests;
 mod wait;
 
 use crate::Failure;
