@@ -63,7 +63,8 @@ impl<'a> Cluster<'a> {
             .faults_at(time)
             .filter(|kind| matches!(kind, FaultKind::RuleRemoved { .. }));
         let may_be_empty = removals.count() >= scenario.alerts.len() + scenario.records.len();
-        let mut command = vec!["import"];
+        // A file on another node counts as another file.
+        let mut command = vec!["import", "--replace"];
         command.extend(may_be_empty.then_some("--partial"));
 
         let rules = scenario.rule_file(time);
