@@ -8,7 +8,8 @@ use utoipa::ToSchema;
 
 /// Registers an instance of a service on this node, or renews its lease.
 ///
-/// It fails if the name has instances of another owner on any node, unless the caller is an admin.
+/// It fails if the name belongs to another owner, unless the caller is an admin. A name stays with its
+/// owner for a week after the last renewal.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RegisterService {
@@ -52,6 +53,28 @@ pub struct DeregisterService {
 impl Call for DeregisterService {
     type Response = ServiceRecord;
     const ROUTE: Route = Route::control("services/deregister", Role::User);
+}
+
+/// Frees the name of a service that has no instances. Only its owner or an administrator may do so.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseService {
+    /// The name of the service.
+    pub name: String,
+}
+
+impl Call for ReleaseService {
+    type Response = ReleasedService;
+    const ROUTE: Route = Route::control("services/release", Role::User);
+}
+
+/// A name that any user can now take.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReleasedService {
+    /// The name of the service.
+    pub name: String,
+    /// The user or token to which it belonged.
+    pub owner: String,
 }
 
 /// Lists the service instances on all live nodes.

@@ -1,13 +1,13 @@
 //! A cache of the instances that other nodes publish.
 
 use crate::api::{ListServices, ServiceHealth, ServiceInstance, ServiceRecord};
-use crate::ownership::Owners;
-use crate::validate::{self, INSTANCES_MAX};
+use crate::ownership::{Claim, Owners, Published, Reservation};
+use crate::validate;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use peermon_api::{Call, Error, Route};
 use peermon_model::{Extension, MemberState, NodeEntry, NodeId, Snapshot};
-use peermon_runtime::{Context, PullSource, Pulled, Puller, is_live};
+use peermon_runtime::{Context, PullSource, Pulled, Puller, is_live, now};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,6 +23,9 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time between updates, which bounds the CPU use of a stream.
 const UPDATE_PAUSE: Duration = Duration::from_millis(50);
 
+/// Follows the version number in the record of a node that has reservations but no instances.
+pub(crate) const NO_INSTANCES: u8 = 0;
+
 /// Returns the instances on a member.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FetchServices {}
@@ -30,6 +33,15 @@ pub(crate) struct FetchServices {}
 impl Call for FetchServices {
     type Response = Vec<ServiceRecord>;
     const ROUTE: Route = Route::peer("services/fetch");
+}
+
+/// Returns the reservations of a member.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FetchReservations {}
+
+impl Call for FetchReservations {
+    type Response = Vec<Reservation>;
+    const ROUTE: Route = Route::peer("services/reservations");
 }
 
 /// The service instances of the cluster. Clones share one cache.
@@ -40,21 +52,38 @@ pub struct Catalogue {
     puller: Puller,
 }
 
-/// The instances that each node had when it was last asked.
+/// What each node had when it was last asked.
 #[derive(Debug)]
 struct Lists {
     cx: Context,
-    by_node: Mutex<BTreeMap<NodeId, Vec<ServiceRecord>>>,
+    by_node: Mutex<BTreeMap<NodeId, Published>>,
+}
+
+impl Lists {
+    async fn fetch(&self, node: NodeId) -> Result<Published, Error> {
+        // In this order, a name whose last instance ends meanwhile is in one of the answers.
+        let instances = self.cx.peer_call(node, &FetchServices {}).await?;
+        let reservations = match self.cx.peer_call(node, &FetchReservations {}).await {
+            // Its version reserves no names.
+            Err(Error::NotFound(_)) => Vec::new(),
+            answer => answer?,
+        };
+        let published = Published {
+            instances,
+            reservations,
+        };
+        validate::published(&published).map(|()| published)
+    }
 }
 
 #[async_trait]
 impl Pulled for Lists {
     async fn pull(&self, node: NodeId) -> Result<(), Error> {
-        let response = self.cx.peer_call(node, &FetchServices {}).await;
+        let response = self.fetch(node).await;
         let mut by_node = self.by_node.lock();
         // After a failure, the old list is known to be out of date.
         by_node.remove(&node);
-        by_node.insert(node, validated(response?)?);
+        by_node.insert(node, response?);
         Ok(())
     }
 
@@ -80,10 +109,11 @@ impl Catalogue {
     pub fn instances(&self, query: &ListServices) -> Vec<ServiceInstance> {
         let table = self.cx.host.table();
         let lists = self.lists.by_node.lock();
-        let named = live_records(&table, &lists)
-            .filter(|(_, record)| query.name.as_ref().is_none_or(|name| *name == record.name));
-        let owners = Owners::new(named.clone().map(|(_, record)| record));
-        let mut instances: Vec<_> = named
+        let is_wanted = |name: &str| query.name.as_ref().is_none_or(|wanted| wanted == name);
+        let owners = Owners::new(live_claims(&table, &lists).filter(|one| is_wanted(one.name)));
+        let mut instances: Vec<_> = live_lists(&table, &lists)
+            .flat_map(|(node, list)| list.instances.iter().map(move |record| (node, record)))
+            .filter(|(_, record)| is_wanted(&record.name))
             .filter(|(_, record)| owners.admits(record) && matches(query, record))
             .filter_map(|(node, record)| instance(node, record))
             .collect();
@@ -119,15 +149,36 @@ impl Catalogue {
         timeout(LOAD_TIMEOUT, settled).await.ok();
     }
 
-    /// Returns the cached instances of `name` on other nodes, and starts to fetch what has changed.
-    pub(crate) fn elsewhere(&self, name: &str) -> Vec<ServiceRecord> {
+    /// Returns what the `chosen` nodes have of `name` in the cache, and starts to fetch what has changed.
+    pub(crate) fn named(&self, name: &str, chosen: impl Fn(NodeId) -> bool) -> Published {
         self.refresh(false);
         let table = self.cx.host.table();
         let lists = self.lists.by_node.lock();
-        live_records(&table, &lists)
-            .filter(|(node, record)| node.record.id != table.me && record.name == name)
-            .map(|(_, record)| record.clone())
+        let mut all = Published::default();
+        for (_, list) in live_lists(&table, &lists).filter(|(node, _)| chosen(node.record.id)) {
+            let instances = list.instances.iter().filter(|one| one.name == name);
+            all.instances.extend(instances.cloned());
+            let reservations = list.reservations.iter().filter(|one| one.name == name);
+            all.reservations.extend(reservations.cloned());
+        }
+        all
+    }
+
+    /// Returns the nodes that reserve `name` for `owner`, or for anyone.
+    pub(crate) fn reserving(&self, name: &str, owner: Option<&str>) -> Vec<NodeId> {
+        let table = self.cx.host.table();
+        let lists = self.lists.by_node.lock();
+        live_lists(&table, &lists)
+            .filter(|(_, list)| list.reservations.iter().any(|one| one.is(name, owner)))
+            .map(|(node, _)| node.record.id)
             .collect()
+    }
+
+    /// Drops a reservation that has ended from the cache, before the node's record shows the change.
+    pub(crate) fn forget_reservation(&self, node: NodeId, name: &str, owner: Option<&str>) {
+        if let Some(list) = self.lists.by_node.lock().get_mut(&node) {
+            list.reservations.retain(|one| !one.is(name, owner));
+        }
     }
 
     /// Explains which nodes' instances are missing or may be out of date.
@@ -137,7 +188,9 @@ impl Catalogue {
         let entries = sources.borrow();
         let reason = |node: &NodeEntry| {
             if matches!(node.state, MemberState::Down | MemberState::Stale) {
-                let had_services = node.record.extensions.contains_key(&Extension::SERVICES);
+                let version = node.record.extensions.get(&Extension::SERVICES);
+                let had_services =
+                    version.is_some_and(|bytes| bytes.get(size_of::<i64>()) != Some(&NO_INSTANCES));
                 return (had_services && !node.hidden)
                     .then(|| format!("the node is {}", node.state.name()));
             }
@@ -186,8 +239,8 @@ impl Catalogue {
         }
         let ServiceRecord { name, port, .. } = &instance.service;
         let lists = self.lists.by_node.lock();
-        let mut records = lists.get(id).into_iter().flatten();
-        let owners = Owners::new(live_records(&table, &lists).map(|(_, record)| record));
+        let mut records = lists.get(id).into_iter().flat_map(|list| &list.instances);
+        let owners = Owners::new(live_claims(&table, &lists));
         match records.find(|record| record.name == *name && record.port == *port) {
             Some(record) if owners.admits(record) => "its labels no longer match".into(),
             Some(_) => "its name belongs to another owner".into(),
@@ -217,7 +270,8 @@ impl Catalogue {
 
         // An instance that was read early may end before it is ever advertised.
         let lists = self.lists.by_node.lock();
-        let is_early = own.is_none() && lists.get(&table.me).is_some_and(|own| !own.is_empty());
+        let has_instances = |list: &Published| !list.instances.is_empty();
+        let is_early = own.is_none() && lists.get(&table.me).is_some_and(has_instances);
         drop(lists);
         if reload_local || is_early {
             self.puller.pull(table.me, own.unwrap_or_default());
@@ -256,23 +310,20 @@ pub(crate) fn address_of(node: &NodeEntry) -> Option<IpAddr> {
     Some(node.record.address()?.ip().to_canonical())
 }
 
-fn live_records<'a>(
+fn live_lists<'a>(
     table: &'a Snapshot,
-    lists: &'a BTreeMap<NodeId, Vec<ServiceRecord>>,
-) -> impl Iterator<Item = (&'a NodeEntry, &'a ServiceRecord)> + Clone {
+    lists: &'a BTreeMap<NodeId, Published>,
+) -> impl Iterator<Item = (&'a NodeEntry, &'a Published)> {
     let live = table.nodes.iter().filter(|node| is_live(node));
-    live.flat_map(|node| {
-        let records = lists.get(&node.record.id).into_iter().flatten();
-        records.map(move |record| (node, record))
-    })
+    live.filter_map(|node| Some((node, lists.get(&node.record.id)?)))
 }
 
-fn validated(records: Vec<ServiceRecord>) -> Result<Vec<ServiceRecord>, Error> {
-    if records.len() > INSTANCES_MAX {
-        return Err(Error::TooMany("the node has too many services".into()));
-    }
-    records.iter().try_for_each(validate::record)?;
-    Ok(records)
+fn live_claims<'a>(
+    table: &'a Snapshot,
+    lists: &'a BTreeMap<NodeId, Published>,
+) -> impl Iterator<Item = Claim<'a>> {
+    let now = now();
+    live_lists(table, lists).flat_map(move |(_, list)| list.claims(now))
 }
 
 fn matches(query: &ListServices, record: &ServiceRecord) -> bool {

@@ -1,9 +1,11 @@
 //! The leases of the instances on this node.
 
 use crate::api::{DeregisterService, RegisterService, ServiceHealth, ServiceRecord};
-use crate::catalogue::{Catalogue, FetchServices, address_of};
+use crate::catalogue::{Catalogue, FetchReservations, FetchServices, NO_INSTANCES, address_of};
 use crate::check::Checker;
-use crate::ownership::Owners;
+use crate::ownership::{Claim, Owners, Published};
+use crate::release::EndReservation;
+use crate::reservations::Reservations;
 use crate::validate::{self, INSTANCES_MAX, TEXT_BYTES_MAX, USER_INSTANCES_MAX};
 use parking_lot::Mutex;
 use peermon_api::{Caller, Error, JournalEvent, Role};
@@ -34,6 +36,7 @@ pub(crate) fn start(cx: &Context, catalogue: &Catalogue) {
         cx: cx.clone(),
         catalogue: catalogue.clone(),
         leases: Mutex::default(),
+        reservations: Reservations::open(&cx.host.state_dir()),
         changed: Notify::new(),
         checker: Checker::default(),
     });
@@ -44,6 +47,14 @@ pub(crate) fn start(cx: &Context, catalogue: &Catalogue) {
     cx.router.call(&registry, Registry::register);
     cx.router.call(&registry, Registry::deregister);
     cx.router.peer_call(&registry, Registry::fetch);
+    cx.router
+        .peer_call(&registry, |registry, _, _: FetchReservations| async move {
+            Ok(registry.reservations.list())
+        });
+    cx.router.peer_call(&registry, Registry::end_reservation);
+    if !registry.reservations.list().is_empty() {
+        registry.changed.notify_one();
+    }
     cx.supervise("service registry", &registry, Registry::advertise);
     cx.on_shutdown(async move {
         if let Err(error) = registry.save().await {
@@ -56,6 +67,7 @@ struct Registry {
     cx: Context,
     catalogue: Catalogue,
     leases: Mutex<BTreeMap<Key, Lease>>,
+    reservations: Reservations,
     /// Notified when the published records change.
     changed: Notify,
     checker: Checker,
@@ -134,26 +146,37 @@ impl Registry {
 
         let ttl = validate::duration("TTL", request.ttl_seconds.unwrap_or(DEFAULT_TTL_SECONDS))?;
         let owner = self.claim(&caller, &request.name)?;
-        self.insert(request, owner, ttl)
+        let record = self.insert(request, owner, ttl)?;
+        if self.reservations.hold(Claim::of(&record)) {
+            self.changed.notify_one();
+            // A full disk must not take a service out of use.
+            if let Err(error) = self.reservations.save().await {
+                tracing::warn!(%error, name = record.name, "the name is reserved only until a restart");
+            }
+        }
+        Ok(record)
     }
 
     /// Returns the caller as the owner of a service's name, unless that belongs to another.
     fn claim(&self, caller: &Caller, service: &str) -> Result<Owner, Error> {
         let name = caller.principal.to_string();
         let is_admin = caller.role == Role::Admin;
-        let mut records = match is_admin {
-            true => Vec::new(),
-            false => self.catalogue.elsewhere(service),
+        let mut published = match is_admin {
+            true => Published::default(),
+            false => self.catalogue.named(service, |id| id != self.cx.host.id()),
         };
+        published.reservations.extend(self.reservations.list());
         let leases = self.leases.lock();
         let local = leases.values().filter(|l| l.request.name == service);
-        records.extend(local.map(Lease::record));
+        published.instances.extend(local.map(Lease::record));
 
-        let since = match Owners::new(&records).get(service) {
-            Some(first) if first.owner == name => first.owned_since,
+        let claims = published.claims(now()).filter(|one| one.name == service);
+        let since = match Owners::new(claims).get(service) {
+            Some(first) if first.owner == name || (is_admin && first.by_admin) => first.since,
             Some(first) if !is_admin => {
                 return Err(Error::Conflict(format!(
-                    "the service {service} belongs to {}; choose another name",
+                    "the service {service} belongs to {}; choose another name, or ask that user or an \
+                     administrator to run `peermon service release {service}`",
                     first.owner
                 )));
             }
@@ -191,6 +214,16 @@ impl Registry {
         _: FetchServices,
     ) -> Result<Vec<ServiceRecord>, Error> {
         Ok(self.leases.lock().values().map(Lease::record).collect())
+    }
+
+    async fn end_reservation(
+        self: Arc<Self>,
+        _: NodeId,
+        EndReservation { name, owner }: EndReservation,
+    ) -> Result<(), Error> {
+        self.reservations.release(&name, owner.as_deref());
+        self.changed.notify_one();
+        self.reservations.save().await
     }
 
     /// Adds or renews a lease. A renewal with the same check keeps the check's result.
@@ -306,7 +339,10 @@ impl Registry {
         loop {
             self.changed.notified().await;
             version += 1;
-            let value = (!self.leases.lock().is_empty()).then(|| version.to_le_bytes().to_vec());
+            let has_instances = !self.leases.lock().is_empty();
+            let mut bytes = version.to_le_bytes().to_vec();
+            bytes.extend((!has_instances).then_some(NO_INSTANCES));
+            let value = (has_instances || !self.reservations.list().is_empty()).then_some(bytes);
             self.cx.host.advertise(Extension::SERVICES, value);
             sleep(ADVERTISE_PAUSE).await;
         }

@@ -161,6 +161,63 @@ async fn name_belongs_to_its_first_owner_on_every_node() -> Result<(), Error> {
 }
 
 #[tokio::test]
+async fn name_without_an_instance_stays_with_its_owner_until_it_is_released() -> Result<(), Error> {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let name = || "web".to_string();
+    let release = ReleaseService { name: name() };
+    let remove = DeregisterService {
+        name: name(),
+        port: 80,
+    };
+    cluster.node(0).call_as(user("ada"), &web(80)).await?;
+    let error = cluster.node(0).call(&release).await.expect_err("in use");
+    assert!(error.to_string().contains("remove it first"), "{error}");
+    cluster.node(0).call_as(user("ada"), &remove).await?;
+    cluster.crash(0);
+    cluster.restart(0);
+
+    let other = cluster.node(1);
+    eventually("the reservation", async || {
+        let error = other.call_as(user("bob"), &release).await.err()?;
+        error.to_string().contains("belongs to ada").then_some(())
+    })
+    .await;
+    for index in 0..2 {
+        let cx = cluster.node(index);
+        let error = cx.call_as(user("bob"), &web(80)).await.expect_err("ada's");
+        assert!(error.to_string().contains("belongs to ada"), "{error}");
+    }
+
+    assert_eq!(other.call_as(user("ada"), &release).await?.owner, "ada");
+    cluster.crash(0);
+    cluster.restart(0).call_as(user("bob"), &web(80)).await?;
+    cluster.node(0).call_as(user("bob"), &remove).await?;
+    assert_eq!(cluster.node(0).call(&release).await?.owner, "bob");
+    let again = cluster.node(0).call(&release).await;
+    assert!(matches!(again, Err(Error::NotFound(_))), "{again:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn lost_node_with_only_reserved_names_causes_no_warning() -> Result<(), Error> {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    cluster.node(0).call(&web(80)).await?;
+    cluster.crash(0);
+    let restarted = cluster.restart(0);
+    eventually("the version", async || {
+        let table = restarted.host.table();
+        let version = table.nodes[0].record.extensions.get(&Extension::SERVICES);
+        (version?.len() > size_of::<i64>()).then_some(())
+    })
+    .await;
+
+    cluster.crash(0);
+    let list = cluster.node(1).call(&ListServices::default()).await?;
+    assert_eq!(list.warnings, [""; 0]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn name_that_was_taken_twice_stays_with_the_first() -> Result<(), Error> {
     let cluster = Cluster::new(3, &[FEATURE]);
     cluster.node(0).call_as(user("zoe"), &web(80)).await?;

@@ -1,6 +1,7 @@
 //! The limits on what a user may register and on what a peer may publish.
 
 use crate::api::ServiceRecord;
+use crate::ownership::Published;
 use peermon_api::Error;
 use peermon_model::input::LabelNames;
 use std::time::Duration;
@@ -9,6 +10,8 @@ use std::time::Duration;
 pub(crate) const INSTANCES_MAX: usize = 256;
 /// Instances per node for one user who is not an administrator.
 pub(crate) const USER_INSTANCES_MAX: usize = 32;
+/// Reserved names per node, which leaves as many for ended instances as for running ones.
+pub(crate) const RESERVATIONS_MAX: usize = 2 * INSTANCES_MAX;
 /// With the underscore of an SRV name, this fills a DNS label.
 const NAME_BYTES_MAX: usize = 62;
 const LABELS_MAX: usize = 16;
@@ -17,6 +20,24 @@ const LABEL_BYTES_MAX: usize = 63;
 /// The limit for URLs, paths, owners and messages.
 pub(crate) const TEXT_BYTES_MAX: usize = 512;
 const SECONDS_MAX: f64 = 86_400.0;
+
+/// Checks what a peer publishes.
+pub(crate) fn published(published: &Published) -> Result<(), Error> {
+    let Published {
+        instances,
+        reservations,
+    } = published;
+    if instances.len() > INSTANCES_MAX || reservations.len() > RESERVATIONS_MAX {
+        return Err(Error::TooMany("the node has too many services".into()));
+    }
+    instances.iter().try_for_each(record)?;
+    let mut reservations = reservations.iter();
+    require(
+        reservations
+            .all(|one| one.name.len() <= NAME_BYTES_MAX && one.owner.len() <= TEXT_BYTES_MAX),
+        "a reserved name or its owner is too long",
+    )
+}
 
 /// Checks that a record is within the limits and safe to show or serve over DNS.
 pub(crate) fn record(record: &ServiceRecord) -> Result<(), Error> {

@@ -111,6 +111,7 @@ fn run_holds_the_lease_while_the_command_lives() -> Result<()> {
     let _input = wrapper.stdin.take();
     assert_eq!(wrapper.wait()?.code(), Some(143));
     assert_eq!(node.run("service list --json")?.trim(), "[]");
+    assert_eq!(node.json("service release job")?["name"], "job");
 
     let status = node.command(run).args(["sh", "-c", "exit 7"]).status()?;
     assert_eq!(status.code(), Some(7));

@@ -8,7 +8,7 @@ pub(super) use list::best_nodes;
 use crate::Failure;
 use crate::output::Output;
 use peermon_api::{Connection, ConnectionExt};
-use peermon_services::api::DeregisterService;
+use peermon_services::api::{DeregisterService, ReleaseService};
 
 /// Register, find and watch network services
 ///
@@ -52,6 +52,14 @@ enum Action {
         #[arg(long)]
         port: u16,
     },
+    /// Let other users take the name of a service that has no instances
+    ///
+    /// A name otherwise stays with its owner for a week. Only the owner and an admin can release it.
+    #[command(after_help = "Examples:\n  peermon service release web")]
+    Release {
+        /// Name of the service
+        name: String,
+    },
     /// List the instances on all nodes, healthy and least loaded first
     #[command(after_help = "Examples:\n  peermon service list web --healthy --json")]
     List {
@@ -82,6 +90,11 @@ pub(crate) fn run(
             let removed = daemon.call(&DeregisterService { name, port })?;
             let text = format!("Removed {} on port {port}.", removed.name);
             output.result(args.json, &removed, &text)
+        }
+        Action::Release { name } => {
+            let released = daemon.call(&ReleaseService { name })?;
+            let text = format!("Released the name {} of {}.", released.name, released.owner);
+            output.result(args.json, &released, &text)
         }
         Action::List { filter, healthy } => list::list(filter, healthy, args.json, daemon, output),
         Action::Watch(filter) => list::watch(filter, args.json, daemon, output),
