@@ -13,7 +13,6 @@ const { describeSeverity, identifyingLabels, stateOf } = await load(
 );
 const { matcher } = await load("../src/views/alerts/filter.ts");
 const { editedPanel, lacksQuery, NEW_PANEL } = await load("../src/views/dashboards/panel-edits.ts");
-const { nameFrom } = await load("../src/views/dashboards/name.ts");
 
 const SEED = Number(process.env.SEED ?? 1);
 const CASES = 500;
@@ -218,13 +217,4 @@ test("a severity comes with its label if that differs", () => {
 
 test("a matcher is written with Alertmanager's escapes", () => {
   assert.equal(matcher("a.b", 'x\t"\\\n'), '"a.b"="x\t\\"\\\\\\n"');
-});
-
-test("titles in any script get different names", () => {
-  assert.deepEqual(
-    ["Сервер 1", "Сеть 1", "Café CPU", "服务器 1", ""].map((title) => nameFrom(title, [])),
-    ["server-1", "set-1", "cafe-cpu", "dashboard-1", "dashboard"],
-  );
-  assert.equal(nameFrom("网络 1", ["dashboard-1"]), "dashboard-1-2");
-  assert.equal(nameFrom("a".repeat(70), ["a".repeat(64)]), `${"a".repeat(62)}-2`);
 });

@@ -194,6 +194,9 @@ export interface Responses {
     "dashboards/get": DashboardSummary & {
       dashboard: Dashboard;
     };
+    "dashboards/name": {
+      name: string;
+    };
     devices: DeviceStats;
     diagnostics: {
       missing: {
@@ -598,6 +601,7 @@ export interface Responses {
     "alertmanager/silences/post": string;
     "alerts/apply": {
       differences?: AlertDifference[];
+      previous_file?: string | null;
       warnings: string[];
     };
     "alerts/compare": {
@@ -612,6 +616,7 @@ export interface Responses {
     }[];
     "alerts/receivers/save": {
       differences?: AlertDifference[];
+      previous_file?: string | null;
       warnings: string[];
     };
     "alerts/receivers/test": {
@@ -620,6 +625,7 @@ export interface Responses {
     }[];
     "alerts/remove": {
       differences?: AlertDifference[];
+      previous_file?: string | null;
       warnings: string[];
     };
     "alerts/silences/create": Silence & {
@@ -865,6 +871,10 @@ export interface Responses {
       owner: string;
       port: number;
       problem?: string | null;
+    };
+    "services/release": {
+      name: string;
+      owner: string;
     };
     "settings/import": {
       effect: string;

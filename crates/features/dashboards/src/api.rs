@@ -57,6 +57,26 @@ pub struct SavedDashboard {
     pub dashboard: Dashboard,
 }
 
+/// Derives a name for a new dashboard from its title.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NameDashboard {
+    /// The heading, in any script.
+    pub title: String,
+}
+
+impl Call for NameDashboard {
+    type Response = DashboardName;
+    const ROUTE: Route = Route::query("dashboards/name");
+}
+
+/// The result of [`NameDashboard`].
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct DashboardName {
+    /// A name that no saved dashboard has.
+    pub name: String,
+}
+
 /// Creates or replaces a dashboard on every node.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

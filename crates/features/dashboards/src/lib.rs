@@ -8,6 +8,7 @@ pub mod api;
 mod grafana;
 mod import;
 mod model;
+mod name;
 mod report;
 mod stored;
 #[cfg(test)]
@@ -18,11 +19,13 @@ pub use model::{
     Dashboard, GrafanaView, Invalid, Override, Panel, PanelKind, PanelQuery, QueryFormat, Reducer,
     Row, Threshold, Variable, VariableOrder,
 };
+pub use name::name_from;
 
 use api::{
-    ConvertDashboard, DashboardSummary, GetDashboard, ListDashboards, RemoveDashboard,
-    SaveDashboard, SavedDashboard,
+    ConvertDashboard, DashboardName, DashboardSummary, GetDashboard, ListDashboards, NameDashboard,
+    RemoveDashboard, SaveDashboard, SavedDashboard,
 };
+use name::{check_name, unused_name};
 use peermon_api::{Caller, Error};
 use peermon_runtime::{Context, Feature, SettingsMap, blocking};
 use peermon_runtime::{Draft, Edit};
@@ -36,6 +39,7 @@ pub const FEATURE: Feature = Feature {
     start: |cx| {
         cx.router.call(cx, list);
         cx.router.call(cx, get);
+        cx.router.call(cx, suggest_name);
         cx.router.call(&(cx.clone(), Arc::default()), save);
         cx.router.call(cx, remove);
         cx.router.call(cx, convert);
@@ -44,20 +48,10 @@ pub const FEATURE: Feature = Feature {
 
 /// Size of all dashboards: a quarter of the space for the settings that administrators sign.
 const TOTAL_BYTES_MAX: usize = 768 << 10;
-const NAME_BYTES_MAX: usize = 64;
 /// Memory for parsed JSON, per byte of a typical file.
 const PARSED_BYTES_PER_BYTE: usize = 8;
 /// Memory for reading the largest stored dashboard.
 const UNPACK_BYTES: usize = 4 << 20;
-
-/// Derives a dashboard's name from a title or file name. It is empty without ASCII letters or digits.
-pub fn name_from(text: &str) -> String {
-    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
-    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-    let mut name = words.join("-").to_ascii_lowercase();
-    name.truncate(NAME_BYTES_MAX);
-    name
-}
 
 async fn list(cx: Context, _: Caller, _: ListDashboards) -> Result<Vec<DashboardSummary>, Error> {
     Ok(summaries(&cx))
@@ -74,6 +68,18 @@ async fn get(cx: Context, caller: Caller, request: GetDashboard) -> Result<Saved
         ))
     })?;
     Ok(SavedDashboard { summary, dashboard })
+}
+
+async fn suggest_name(
+    cx: Context,
+    _: Caller,
+    request: NameDashboard,
+) -> Result<DashboardName, Error> {
+    let saved = summaries(&cx);
+    let name = unused_name(&request.title, |name| {
+        saved.iter().any(|one| one.name == name)
+    });
+    Ok(DashboardName { name })
 }
 
 async fn save(
@@ -141,16 +147,6 @@ async fn convert(
     let mut memory = cx.memory.for_request(&caller.principal);
     memory.grow(request.text.len() * PARSED_BYTES_PER_BYTE)?;
     Ok(blocking(move || import(&request.text)).await??)
-}
-
-fn check_name(name: &str) -> Result<(), Error> {
-    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
-        return Ok(());
-    }
-    Err(Error::BadRequest(format!(
-        "a dashboard's name must be 1 to {NAME_BYTES_MAX} lower-case letters, digits or dashes"
-    )))
 }
 
 fn check_revision(

@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 
-import { control, useAction, useQuery } from "../../api/endpoints";
+import { control, query, useAction, useQuery } from "../../api/endpoints";
 import { mayAdminister } from "../../api/session";
 import type { Get, Post } from "../../api/types";
 import { Status } from "../../components";
@@ -56,11 +56,10 @@ function Import({ existing }: { existing: Get["dashboards"] }) {
   async function read(file: File) {
     setImported(undefined);
     const result = await control("dashboards/convert", { text: await file.text() });
-    const { nameFrom } = await import("./name");
     // Importing a file again replaces its dashboard, and never another.
     const { title } = result.dashboard;
-    const taken = existing.map((one) => one.name);
-    setName(existing.find((one) => one.title === title)?.name ?? nameFrom(title, taken));
+    const earlier = existing.find((one) => one.title === title);
+    setName((earlier ?? (await query("dashboards/name", { title }))).name);
     setImported(result);
   }
   async function save() {

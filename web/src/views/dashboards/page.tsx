@@ -25,10 +25,9 @@ interface Draft {
   replaces: string;
 }
 
-/** The dashboards when a save found that someone else had changed or removed the `current` one. */
+/** A save found that someone else had changed or removed the `current` dashboard. */
 interface Conflict {
   current: Get["dashboards"][number] | undefined;
-  all: Get["dashboards"];
 }
 
 /** The drafts by dashboard name. They outlive their page, so that leaving it loses nothing. */
@@ -80,7 +79,7 @@ export function SavedDashboard({ name }: { name: string }) {
       if (failure instanceof ApiError && failure.status === 409) {
         const all = await query("dashboards");
         const current = all.find((one) => one.name === name);
-        if (current?.revision !== draft!.replaces) return setConflict({ current, all });
+        if (current?.revision !== draft!.replaces) return setConflict({ current });
       }
       throw failure;
     }
@@ -91,10 +90,9 @@ export function SavedDashboard({ name }: { name: string }) {
   }
   const saveDraft = (replaces: string) => action.run(() => save(name, draft!.dashboard, replaces));
   async function saveCopy() {
-    const { nameFrom } = await import("./name");
     const title = `${draft!.dashboard.title} (copy)`;
-    const taken = conflict!.all.map((one) => one.name);
-    await save(nameFrom(title, taken), { ...draft!.dashboard, title }, "");
+    const copy = await query("dashboards/name", { title });
+    await save(copy.name, { ...draft!.dashboard, title }, "");
   }
   async function remove() {
     if (!confirm(`Remove the dashboard ${name} from every node?`)) return;

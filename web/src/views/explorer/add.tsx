@@ -26,8 +26,7 @@ export function AddToDashboard({ panel }: { panel: Panel }) {
     if (last && !last.collapsed && !last.repeat) last.panels.push({ ...panel, title });
     else dashboard.rows.push({ panels: [{ ...panel, title }] });
 
-    const taken = dashboards.map((one) => one.name);
-    const name = existing ?? (await import("../dashboards/name")).nameFrom(newTitle, taken);
+    const name = existing ?? (await query("dashboards/name", { title: newTitle })).name;
     setAdded(
       await control("dashboards/save", { name, dashboard, replaces: saved?.revision ?? "" }),
     );
