@@ -162,11 +162,11 @@ pub(super) fn listed_in(text: &str) -> Vec<String> {
 }
 
 /// Returns the silences of `--alertmanager`, or else of those that are `listed` in the files. These
-/// are gone after the switch, so their failure is only one of the `notes`.
+/// are gone after the switch, so the caller judges their `failures`.
 pub(super) fn find_silences(
     args: &Args,
     listed: &[String],
-    notes: &mut Vec<String>,
+    failures: &mut Vec<String>,
 ) -> Result<Vec<ListedSilence>, Failure> {
     if let Some(url) = &args.alertmanager {
         return Alertmanager::new(url, &args.prometheus)?.silences();
@@ -178,8 +178,8 @@ pub(super) fn find_silences(
             .and_then(|server| server.silences())
         {
             Ok(silences) => all.extend(silences.into_iter().map(|one| (one.id.clone(), one))),
-            Err(error) => notes.push(format!(
-                "silences are not copied: {error}; if it is gone, remove it from prometheus.yml"
+            Err(error) => failures.push(format!(
+                "{error}; if it is gone, remove it from prometheus.yml"
             )),
         }
     }

@@ -6,7 +6,7 @@ use crate::audiences::describe_audiences;
 use crate::rule_files::{Diagnostic, Format, Source, locate};
 use crate::wording::{count, describe_difference, print_notes};
 use peermon_alert::prometheus::{FileRule, assign_keys};
-use peermon_alerts::alertmanager::AlertmanagerFile;
+use peermon_alerts::alertmanager::{AlertmanagerFile, ListedSilence};
 use peermon_alerts::api::{
     AlertDifference, AlertEffect, AlertRuleView, ApplyAlerts, ListAlertReceivers, ListAlertRules,
 };
@@ -56,7 +56,7 @@ pub(super) struct Options {
     /// Let scrape jobs read their secret files at each scrape [default: store the secrets, encrypted]
     #[arg(long)]
     keep_secret_files: bool,
-    /// Also replace what another prometheus.yml or command has added, or drop an earlier option
+    /// Also replace what another prometheus.yml, alertmanager.yml or command has added, or drop an earlier option
     #[arg(long)]
     replace: bool,
     /// Remove all rules that the files do not have, and restore the default rules
@@ -83,6 +83,8 @@ struct Site {
     alertmanagers: Vec<String>,
     /// Whether only a discovery names them.
     has_unlisted_alertmanager: bool,
+    /// Whether the files may replace what others have added.
+    replaces: bool,
     /// What cannot be kept.
     problems: Vec<Diagnostic>,
     notes: Vec<String>,
@@ -165,14 +167,10 @@ pub(super) fn run(
         site.check_names(&stored, client)?;
     }
 
+    let silences = site.find_silences(args, client)?;
     let is_refused = !site.problems.is_empty() && !options.partial;
     let dry_run = is_refused || args.dry_run || site.alerts.dry_run;
-    if site.has_unlisted_alertmanager && args.alertmanager.is_none() {
-        site.notes
-            .push("silences are not copied; add --alertmanager URL".into());
-    }
-    let silences = alertmanager::find_silences(args, &site.alertmanagers, &mut site.notes)?;
-    if (site.sources.is_some() || !silences.is_empty()) && !dry_run {
+    if (site.sources.is_some() || site.alerts.file.is_some() || !silences.is_empty()) && !dry_run {
         // All parts are checked before any is saved.
         site.apply(client, true)?;
     }
@@ -230,7 +228,10 @@ impl Site {
         options: &Options,
         home: &str,
     ) -> Result<Site, Failure> {
-        let mut site = Site::default();
+        let mut site = Site {
+            replaces: options.replace,
+            ..Site::default()
+        };
         site.alerts.prune = options.prune;
         let mut needs_alertmanager = false;
         let mut errors = Vec::new();
@@ -240,6 +241,7 @@ impl Site {
             match source.format {
                 Format::Routes if site.alerts.routing.is_none() => {
                     site.add_alertmanager(&source, paths, options)?;
+                    site.alerts.file = Some(other_file::identify(home, source.name.as_ref()));
                 }
                 Format::Jobs if site.sources.is_none() => {
                     site.alertmanagers = alertmanager::listed_in(&source.text);
@@ -525,6 +527,37 @@ impl Site {
         Ok(())
     }
 
+    /// Returns Alertmanager's silences. Those that cannot be read are a problem until peermon has taken over.
+    fn find_silences(
+        &mut self,
+        args: &Args,
+        client: &dyn Connection,
+    ) -> Result<Vec<ListedSilence>, Failure> {
+        let mut failures = Vec::new();
+        if self.has_unlisted_alertmanager && args.alertmanager.is_none() {
+            failures.push("only a discovery names the Alertmanager; add --alertmanager URL".into());
+        }
+        let silences = alertmanager::find_silences(args, &self.alertmanagers, &mut failures)?;
+        if failures.is_empty() {
+            return Ok(silences);
+        }
+
+        let stored = client.call(&ListAlertReceivers {})?;
+        let mut receivers = stored.iter().map(|view| &view.receiver);
+        let has_taken_over = receivers.any(|one| one.imported && !one.record_only);
+        for failure in failures {
+            match has_taken_over {
+                true => self
+                    .notes
+                    .push(format!("silences are not copied: {failure}")),
+                false => self
+                    .problems
+                    .push(Diagnostic::without_position("silences", failure)),
+            }
+        }
+        Ok(silences)
+    }
+
     /// Chooses the names under which the rules are stored, so that each keeps its alerts.
     fn name_rules(&mut self, stored: &[AlertRuleView]) {
         let stored = stored
@@ -601,10 +634,7 @@ impl Site {
 
             request.dry_run = dry_run;
             let mut applied = client.call(request).map_err(|error| fatal(&error))?;
-            previous_file = applied
-                .previous_file
-                .take()
-                .filter(|_| dry_run && !request.replace);
+            previous_file = applied.previous_file.take();
             report.notes.append(&mut applied.warnings);
             report.differences = job_differences(applied);
             report
@@ -623,10 +653,22 @@ impl Site {
             Error::BadRequest(message) => fatal(&self.locate(message)),
             error => fatal(&error),
         })?;
-        if let Some(previous) = previous_file {
-            let rules = change.differences.iter().filter(|one| one.kind == "rule");
-            let of_file = Vec::from_iter(report.differences.iter().chain(rules).cloned());
-            if let Some(conflict) = other_file::conflict(&previous, &of_file) {
+        if dry_run && !self.replaces {
+            let (rules, of_routes): (Vec<_>, Vec<_>) = change
+                .differences
+                .iter()
+                .filter(|one| one.kind != "setting" || one.name == "routing")
+                .partition(|one| one.kind == "rule");
+            let of_jobs = report.differences.iter().chain(rules);
+            let merge = "merge the files, for example with scrape_config_files";
+            let conflict = other_file::conflict(previous_file.as_deref(), of_jobs, merge).or(
+                other_file::conflict(
+                    change.previous_file.as_deref(),
+                    of_routes,
+                    "merge the files",
+                ),
+            );
+            if let Some(conflict) = conflict {
                 return Err(fatal(&conflict));
             }
         }

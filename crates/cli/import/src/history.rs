@@ -37,6 +37,9 @@ pub(super) struct Options {
     /// Accept that history older than history.retention.raw is kept only as rollups
     #[arg(long, requires = "history")]
     allow_rollups: bool,
+    /// Import the rest if Prometheus has native histograms, which peermon cannot store
+    #[arg(long, requires = "history")]
+    skip_native_histograms: bool,
     /// Name under which the node remembers what it has imported [default: the URL]
     #[arg(long, value_name = "NAME", requires = "history")]
     origin: Option<String>,
@@ -88,7 +91,7 @@ impl Import<'_> {
     pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), Failure> {
         let origin = self.origin().into();
         let state = self.client.call(&ImportStateQuery { origin })?;
-        let server = Server::open(self.prometheus)?;
+        let server = Server::open(self.prometheus, self.options.skip_native_histograms)?;
         let now = server.now()?;
         let started = Instant::now();
         let period = self.choose_period(&server, now)?;
@@ -282,7 +285,7 @@ impl Import<'_> {
         if !copied.skipped_histograms.is_empty() {
             let names = Vec::from_iter(copied.skipped_histograms.iter().map(String::as_str));
             output.hint(&format!(
-                "warning: peermon does not store native histograms, so those of {} were left out",
+                "Left out the native histograms of {}.",
                 names.join(", ")
             ))?;
         }

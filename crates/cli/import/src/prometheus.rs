@@ -57,6 +57,10 @@ pub(super) enum Error {
     },
     #[error("unexpected response from {address}: {cause}; check the URL and the log of Prometheus")]
     Invalid { address: String, cause: String },
+    #[error(
+        "peermon cannot store the native histograms of {metrics}; add --skip-native-histograms to import the rest"
+    )]
+    NativeHistograms { metrics: String },
 }
 
 impl From<Error> for Failure {

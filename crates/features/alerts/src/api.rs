@@ -30,6 +30,9 @@ pub struct ApplyAlerts {
     /// The `alertmanager_config_hash` of the file that the routing and the receivers are from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_hash: Option<u64>,
+    /// That file, as `NODE:PATH`. It is remembered for the next request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
     /// Also remove the other rules that are marked as imported.
     pub prune_imported_rules: bool,
     /// Also remove the other receivers that are marked as imported.
@@ -65,6 +68,9 @@ pub struct AlertChange {
     /// What [`ApplyAlerts`] changed, or would change in a dry run. Empty for other requests.
     #[serde(default)]
     pub differences: Vec<AlertDifference>,
+    /// The [`ApplyAlerts::file`] of the previous import, if that was another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_file: Option<String>,
 }
 
 /// A setting that a request changes.

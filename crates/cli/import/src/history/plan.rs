@@ -91,7 +91,9 @@ fn choose_step(
     bytes_max: u64,
 ) -> Result<u32, Failure> {
     let mut bytes = 0;
-    for probe in spread(&divide(missing, STEPS[0])) {
+    let parts = divide(missing, STEPS[0]);
+    // The newest part shows what a site has added lately, such as native histograms.
+    for probe in spread(&parts).into_iter().chain(parts.last().copied()) {
         bytes = bytes.max(server.read(probe)?.sample_bytes() as u64);
     }
     let fits = |step: &u32| bytes * u64::from(step / STEPS[0]) <= bytes_max;

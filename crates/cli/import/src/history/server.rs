@@ -37,6 +37,8 @@ pub(super) struct Server<'a> {
     ambiguous_labels: Vec<String>,
     /// The time after which no more samples arrive for a moment.
     pub(super) settling_time: Duration,
+    /// Whether native histograms are left out. Otherwise a period that has any cannot be read.
+    skips_histograms: bool,
 }
 
 /// All that the server has for one period.
@@ -69,7 +71,10 @@ struct Section {
 
 impl<'a> Server<'a> {
     /// Reads the server's configuration.
-    pub(super) fn open(prometheus: &'a Prometheus) -> Result<Server<'a>, Error> {
+    pub(super) fn open(
+        prometheus: &'a Prometheus,
+        skips_histograms: bool,
+    ) -> Result<Server<'a>, Error> {
         #[derive(Deserialize)]
         struct Status {
             yaml: String,
@@ -98,6 +103,7 @@ impl<'a> Server<'a> {
             settling_time: timeout + APPEND_TIME,
             external_labels: config.global.external_labels,
             ambiguous_labels,
+            skips_histograms,
         })
     }
 
@@ -155,6 +161,10 @@ impl<'a> Server<'a> {
                     stored.chunks.extend(part.chunks);
                 }
             }
+        }
+        if !histograms.is_empty() && !self.skips_histograms {
+            let metrics = Vec::from_iter(histograms).join(", ");
+            return Err(Error::NativeHistograms { metrics });
         }
         Ok(Contents {
             period,

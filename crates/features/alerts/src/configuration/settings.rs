@@ -21,6 +21,8 @@ pub(crate) const OWN_SILENCES: SettingKey<Silence> = SettingKey::new(NodeSetting
 pub(crate) const ROUTING: SettingKey<RoutingConfig> = SettingKey::new("alert/routing");
 /// See [`ApplyAlerts::file_hash`].
 pub(crate) const FILE_HASH: SettingKey<u64> = SettingKey::new("alert/file-hash");
+/// See [`ApplyAlerts::file`].
+pub(crate) const IMPORTED_FILE: SettingKey<String> = SettingKey::new("alert/imported-file");
 /// See [`Policy::local_zone`].
 pub(crate) const LOCAL_ZONE: SettingKey<Zone> = SettingKey::new("alert/local-zone");
 pub(crate) const DRAIN_LIMIT: SettingKey<usize> = SettingKey::new("alert/drain-limit");

@@ -7,7 +7,7 @@ use crate::api::{
 use crate::configuration::senders::{LocalNode, describe_home, require_standby};
 use crate::configuration::settings;
 use crate::configuration::settings::{
-    DRAIN_LIMIT, FILE_HASH, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES,
+    DRAIN_LIMIT, FILE_HASH, IMPORTED_FILE, OWN_SILENCES, RECEIVERS, ROUTING, RULES, SILENCES,
 };
 use crate::editing::unmatched::Unmatched;
 use crate::editing::{time_zones, validate, warnings};
@@ -103,6 +103,8 @@ pub(crate) async fn apply_if(
 
     let listed = Selection::of(names, &cx.host.table()).refs;
     precondition()?;
+    let stored_file = cx.settings.watch().borrow().get(IMPORTED_FILE, "");
+    let previous_file = stored_file.filter(|old| request.file.iter().any(|new| new != old));
     let differences = cx
         .edit(caller, &request, &(listed, zones, local_zone, here))
         .await?;
@@ -114,6 +116,7 @@ pub(crate) async fn apply_if(
     Ok(AlertChange {
         warnings,
         differences,
+        previous_file,
     })
 }
 
@@ -171,6 +174,9 @@ impl Edit for ApplyAlerts {
         }
         if self.routing.is_some() || self.receivers.values().any(|receiver| receiver.imported) {
             changes.insert(FILE_HASH.to_string(), self.file_hash.map(Value::from));
+        }
+        if let Some(file) = &self.file {
+            changes.insert(IMPORTED_FILE.to_string(), Some(json!(file)));
         }
         for (name, rule) in &self.rules {
             let rule = validate::completed(name, rule);
@@ -281,7 +287,7 @@ fn difference(
         (_, Some(name)) => ("receiver", name),
         _ if key == ROUTING.as_str() => ("setting", "routing"),
         _ if key == settings::LOCAL_ZONE.as_str() => ("setting", "time zone of rules"),
-        _ if key == FILE_HASH.as_str() => return None,
+        _ if key == FILE_HASH.as_str() || key == IMPORTED_FILE.as_str() => return None,
         _ => ("setting", "drain_limit"),
     };
     let default = rule.and_then(|name| Some(json!(defaults.get(name)?)));
@@ -321,7 +327,7 @@ pub(crate) async fn remove(
 ) -> Result<AlertChange, Error> {
     Ok(AlertChange {
         warnings: cx.edit(&caller, &request, &()).await?,
-        differences: Vec::new(),
+        ..AlertChange::default()
     })
 }
 
