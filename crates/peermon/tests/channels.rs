@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::channels::*;
-use peermon_api::{ConnectionExt, Error, GetNode, Next, Subscription};
+use peermon_api::{ConnectionExt, Error, GetNode, GetStatus, Next, Subscription};
 use peermon_testbed::{Cluster, Daemon, Family, Signal, report, until, wait_for};
 use std::io::{Read, Seek, Write};
 use std::process::{Command, Stdio};
@@ -104,13 +104,16 @@ fn sampler_threads(daemon: &Daemon) -> Result<usize> {
     Ok(names.filter(|name| name.trim() == "sampler").count())
 }
 
-/// Returns the bytes that the daemon's host has received, including gossip.
+/// Returns the bytes that the daemon's host has received, except for gossip, which grows with the
+/// time that a test takes.
 fn received_bytes(daemon: &Daemon) -> Result<u64> {
+    let counters = daemon.client().call(&GetStatus {})?.counters;
+    let gossip = counters.get("gossip.rx.bytes").context("no counter")?;
     let text = std::fs::read_to_string(proc_path(daemon, "net/dev")?)?;
     let counts = text
         .lines()
         .filter_map(|line| line.split_once(':')?.1.split_whitespace().next());
-    Ok(counts.flat_map(str::parse::<u64>).sum())
+    Ok(counts.flat_map(str::parse::<u64>).sum::<u64>() - gossip)
 }
 
 fn resident_bytes(daemon: &Daemon) -> Result<usize> {
@@ -147,7 +150,7 @@ fn filter_at_the_source_cuts_the_bytes_on_the_wire() {
                     pusher.join().expect("no panic").and(received)
                 })?;
                 ensure!(received.samples.len() == expected);
-                bytes.push(received_bytes(here)? - before);
+                bytes.push(received_bytes(here)?.saturating_sub(before));
 
                 drop(stream);
                 until("the subscription to end", || Ok(served(source)? == 0))?;

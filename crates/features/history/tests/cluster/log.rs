@@ -106,6 +106,12 @@ async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
     emit(&cx, ago(150_000), "alert.firing").await;
     cluster.stop(0).await;
     let cx = cluster.restart(0);
+    // A node answers with an empty batch while its start takes long.
+    eventually("a batch", async || {
+        let batch = read_batch(&cx, &request("other")).await.ok()?;
+        (!batch.numbers.is_empty()).then_some(())
+    })
+    .await;
 
     let batches = read(&cx, &mut request("test.*")).await?;
     let events: usize = batches.iter().map(|batch| batch.events.len()).sum();
