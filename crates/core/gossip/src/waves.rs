@@ -19,6 +19,8 @@ pub(crate) struct Waves {
     republish_at: Instant,
     check_at: Instant,
     check_stage: usize,
+    /// Whether the wave has delivered everything that its checks look for.
+    is_complete: bool,
 }
 
 impl Waves {
@@ -28,11 +30,24 @@ impl Waves {
             republish_at: Instant::NEVER,
             check_at: Instant::NEVER,
             check_stage: 0,
+            is_complete: false,
         }
     }
 
     pub(crate) fn deadline(&self) -> Instant {
-        self.sample_at.min(self.republish_at).min(self.check_at)
+        let deadline = self.sample_at.min(self.republish_at);
+        if self.is_complete {
+            return deadline;
+        }
+        deadline.min(self.check_at)
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    pub(crate) fn set_complete(&mut self, is_complete: bool) {
+        self.is_complete = is_complete;
     }
 
     /// Schedules the first sample after `earliest`.

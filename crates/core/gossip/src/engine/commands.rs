@@ -28,7 +28,9 @@ impl Engine {
     /// The row is published if one is due, or if a significant change triggers an early update.
     pub fn publish(&mut self, now: Instant, row: &Vitals) {
         if self.publisher.submit(&mut self.cx, now, row) {
+            self.skip_needless_checks(now);
             self.republish(now);
+            self.review_wave(now);
         }
     }
 

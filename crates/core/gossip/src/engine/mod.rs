@@ -2,6 +2,7 @@
 //! results to each other.
 
 mod commands;
+mod idle;
 mod membership;
 mod receive;
 #[cfg(test)]

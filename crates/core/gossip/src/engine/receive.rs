@@ -27,6 +27,12 @@ impl Engine {
     /// Processes a received datagram, decrypting it in place. Invalid datagrams are counted and
     /// dropped.
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
+        self.skip_needless_checks(now);
+        self.route_datagram(now, from, datagram);
+        self.review_wave(now);
+    }
+
+    fn route_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
         self.cx.counters.rx_datagrams += 1;
         self.cx.counters.rx_bytes += (datagram.len() + consts::IP_UDP_HEADER_BYTES) as u64;
 

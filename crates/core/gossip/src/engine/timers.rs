@@ -20,6 +20,7 @@ impl Engine {
         if deadline != Instant::NEVER && now - deadline > consts::TIMER_TOLERANCE {
             self.handle_local_pause(now, now - deadline);
         }
+        self.skip_needless_checks(now);
 
         if self.cx.waves.is_sample_due(now) {
             self.start_wave(now);
@@ -44,6 +45,7 @@ impl Engine {
         for link_id in self.cx.links.slots() {
             self.handle_link_timers(now, link_id);
         }
+        self.review_wave(now);
     }
 
     /// Returns the time at which [`Engine::handle_timeout`] must next be called.
