@@ -35,6 +35,12 @@ impl Engine {
     /// Decides whether the wave is complete.
     pub(super) fn review_wave(&mut self, now: Instant) {
         let is_complete = self.is_small() && self.has_heard_everyone(now);
+        if is_complete && !self.is_wave_complete() {
+            // No further row will be sent that an acknowledgement could share a packet with.
+            for link in self.cx.links.iter_mut().filter(|link| !link.has_work()) {
+                link.recovery_mut().hasten_ack(now);
+            }
+        }
         self.cx.waves.set_complete(is_complete);
     }
 

@@ -166,6 +166,13 @@ impl Recovery {
         }
     }
 
+    /// Makes an acknowledgement that has a timer due at `now`.
+    pub(crate) fn hasten_ack(&mut self, now: Instant) {
+        if self.ack_at != Instant::NEVER {
+            self.ack_at = self.ack_at.min(now);
+        }
+    }
+
     pub(crate) fn on_ack_sent(&mut self) {
         self.data_since_ack = 0;
         self.ack_at = Instant::NEVER;
