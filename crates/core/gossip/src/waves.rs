@@ -58,6 +58,10 @@ impl Waves {
         self.sample_at = clock.local(ClusterTime(next));
     }
 
+    pub(crate) fn next_sample(&self) -> Instant {
+        self.sample_at
+    }
+
     pub(crate) fn is_sample_due(&self, now: Instant) -> bool {
         now >= self.sample_at
     }

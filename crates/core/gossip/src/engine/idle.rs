@@ -9,6 +9,7 @@ use crate::config::consts;
 use crate::members::Member;
 use crate::time::Version;
 use peermon_model::Instant;
+use std::time::Duration;
 
 /// The most members of a small cluster. In a larger one, datagrams cause most wake-ups, and it
 /// would cost too much to look at every member after each.
@@ -19,6 +20,19 @@ impl Engine {
     /// `false` with several zones or in a large cluster.
     pub fn is_wave_complete(&self) -> bool {
         self.cx.waves.is_complete()
+    }
+
+    /// Returns the time of the next sample, if work that repeats after whole seconds and is due at
+    /// `due` should move there. The move is less than half a second, and is needed only once.
+    ///
+    /// Nothing moves in a large cluster, whose nodes would all do the work at the same instant.
+    pub fn sample_near(&self, due: Instant) -> Option<Instant> {
+        let (period, second) = (self.cx.config.period, Duration::from_secs(1));
+        let (shorter, longer) = (period.min(second), period.max(second));
+        let stays_in_step = longer.as_nanos().is_multiple_of(shorter.as_nanos());
+        let sample = self.cx.waves.next_sample();
+        let distance = (sample - due).max(due - sample);
+        (stays_in_step && distance < shorter / 2 && self.is_small()).then_some(sample)
     }
 
     /// Passes over the checks that became due while the wave was complete.
@@ -90,6 +104,15 @@ mod tests {
         cluster.run(secs(1));
         assert!(!cluster.engine(0).is_wave_complete());
         assert!(pause(&cluster) <= Duration::from_millis(150));
+    }
+
+    #[test]
+    fn idle_node_has_no_timer_before_the_next_wave() {
+        let mut cluster = after_wave();
+        cluster.run(Duration::from_millis(30));
+        for engine in cluster.running() {
+            assert_eq!(engine.deadline(), engine.cx.waves.next_sample());
+        }
     }
 
     #[test]

@@ -40,6 +40,9 @@ impl Engine {
         if now >= self.housekeep_at {
             self.housekeep(now);
         }
+        if let Some(sample) = self.sample_near(self.housekeep_at) {
+            self.housekeep_at = sample;
+        }
 
         // Links go last because the steps above may have queued data.
         for link_id in self.cx.links.slots() {
