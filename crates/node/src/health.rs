@@ -86,6 +86,10 @@ impl Health {
         &self.peers
     }
 
+    pub(crate) fn peers_mut(&mut self) -> &mut Peers {
+        &mut self.peers
+    }
+
     pub(crate) fn black_holes(&self) -> &BlackHoles {
         &self.black_holes
     }

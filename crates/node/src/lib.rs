@@ -39,6 +39,8 @@ mod record;
 mod report;
 mod roster;
 mod row;
+#[cfg(test)]
+mod timer_tests;
 pub mod turns;
 mod zone;
 
@@ -74,6 +76,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The longest time that probes wait for the samples of a wave. They start when those arrive, so that they
+/// need no wake-up of their own, and the collectors do not measure their sockets and processes.
+const SAMPLES_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Initial settings of a node.
 #[derive(Clone, Debug)]
@@ -246,6 +252,8 @@ impl Node {
     pub fn handle_row(&mut self, now: Instant, row: &Vitals) {
         self.exporter.update(&mut self.engine, &self.absent, now);
         self.engine.publish(now, row);
+        let latest = now + self.samples_wait();
+        self.move_probes(now, |_, due| (due <= latest).then_some(now));
     }
 
     /// Updates the host's facts and publishes them if they changed.
@@ -326,6 +334,7 @@ impl Node {
     ) {
         let report = self.self_probes.handle_done(now, id, result, elapsed);
         self.health.handle_reports(now, report);
+        self.align_probes(now);
     }
 
     /// Records the result of a self-probe that needs no schedule, because it only reads samples.
@@ -438,6 +447,31 @@ impl Node {
         self.health.handle_reports(now, overdue);
         self.health
             .handle_timeout(&mut self.engine, &mut self.spec, now);
+        self.align_probes(now);
+    }
+
+    /// Lets the probes that are due near the next wave wait for its samples.
+    fn align_probes(&mut self, now: Instant) {
+        let wait = self.samples_wait();
+        self.move_probes(now, |engine, due| {
+            Some(engine.sample_near(due.before(wait))? + wait)
+        });
+    }
+
+    fn samples_wait(&self) -> Duration {
+        SAMPLES_WAIT_MAX.min(self.record().period / 4)
+    }
+
+    /// Gives each self-probe and round of peer probes that is not yet due the time that `change`
+    /// returns, if any.
+    fn move_probes(&mut self, now: Instant, change: impl Fn(&Engine, Instant) -> Option<Instant>) {
+        let change = |due| {
+            change(&self.engine, due)
+                .filter(|_| due > now)
+                .unwrap_or(due)
+        };
+        self.self_probes.move_next_runs(change);
+        self.health.peers_mut().move_next_round(change);
     }
 
     /// Returns the time at which [`Node::handle_timeout`] must next be called.

@@ -239,6 +239,11 @@ impl Peers {
         due
     }
 
+    /// Changes the time of the next probe round, so that it can share a wake-up with other work.
+    pub fn move_next_round(&mut self, change: impl FnOnce(Instant) -> Instant) {
+        self.next_round = change(self.next_round);
+    }
+
     /// Returns whether the next probe round is due.
     pub fn is_round_due(&self, now: Instant) -> bool {
         self.next_round <= now

@@ -98,6 +98,13 @@ impl ProbeSchedule {
         deadlines.fold(Instant::NEVER, Instant::min)
     }
 
+    /// Changes the time of each target's next run, so that it can share a wake-up with other work.
+    pub fn move_next_runs(&mut self, change: impl Fn(Instant) -> Instant) {
+        for (_, timer) in &mut self.targets {
+            timer.move_next_run(&change);
+        }
+    }
+
     /// Queues due runs for [`ProbeSchedule::poll_run`], and reports overdue ones.
     pub fn handle_timeout(&mut self, now: Instant) -> Vec<ProbeReport> {
         let mut reports = Vec::new();

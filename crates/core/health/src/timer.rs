@@ -75,6 +75,13 @@ impl ProbeTimer {
         self.deadline
     }
 
+    /// Changes the time of the next run. The deadlines of a run in progress stay.
+    pub(crate) fn move_next_run(&mut self, change: impl FnOnce(Instant) -> Instant) {
+        if self.run.is_none() {
+            self.deadline = change(self.deadline);
+        }
+    }
+
     /// Times the run from `now` if the caller has missed the deadline, as when the machine slept. This
     /// happens once in a run, so a hung run is still reported.
     fn detect_pause(&mut self, now: Instant) {
