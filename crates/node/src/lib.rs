@@ -53,7 +53,7 @@ pub use roster::Roster;
 pub use peermon_gossip::{
     ClaimError, ClockInfo, Config as GossipConfig, Counters, Destination, EXTENSION_BYTES_MAX,
     Event, LinkInfo, LinkRole, PERIODS, PROTOCOL_VERSION, PaceInfo, SendError, SharedRecords,
-    SignedRecord, Transmit, datagram_version,
+    SignedRecord, TableStamp, Transmit, datagram_version,
 };
 
 pub use peermon_health::{
@@ -508,6 +508,12 @@ impl Node {
     pub fn refresh(&self, now: Instant, snapshot: &mut Snapshot) {
         self.engine.refresh(now, snapshot);
         self.health.mark_avoided(snapshot);
+    }
+
+    /// Like [`Engine::table_stamp`], but also `None` while a peer is avoided.
+    pub fn table_stamp(&self) -> Option<TableStamp> {
+        let avoids_none = self.health.peers().avoided().next().is_none();
+        self.engine.table_stamp().filter(|_| avoids_none)
     }
 
     /// Iterates over the self-probes as `(name, instance, state)`.

@@ -235,7 +235,7 @@ impl EventLoop {
             self.dispatch(|this, now| {
                 this.diagnostics
                     .deliver(now, &mut this.node, from, datagram);
-                this.publisher.schedule(now);
+                this.publisher.schedule_if_changed(now, &this.node);
             });
         }
     }
@@ -247,7 +247,7 @@ impl EventLoop {
     fn handle_timeout(&mut self, now: Instant) {
         self.stats.record_delay(now - self.node.deadline());
         self.node.handle_timeout(now);
-        self.publisher.schedule(now);
+        self.publisher.schedule_if_changed(now, &self.node);
     }
 
     /// Sending a reply fails harmlessly if the caller has timed out.
@@ -274,11 +274,11 @@ impl EventLoop {
             }
             Message::Probe(started, report) => {
                 self.probes.handle_report(now, node, started, report);
-                self.publisher.schedule(now);
+                self.publisher.schedule_if_changed(now, node);
             }
             Message::HttpProbed(id, fault) => {
                 node.handle_http_probe(now, &id, fault);
-                self.publisher.schedule(now);
+                self.publisher.schedule_if_changed(now, node);
             }
             Message::SeedResolved(seed) => {
                 self.seeds.handle_resolved(now, node, &self.network, seed);

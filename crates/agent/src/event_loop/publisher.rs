@@ -8,7 +8,7 @@ use crate::process::clock;
 use crate::threads::shared::Shared;
 use peermon_api as api;
 use peermon_model::{Instant, Snapshot};
-use peermon_node::{Event, Node, Roster};
+use peermon_node::{Event, Node, Roster, TableStamp};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ const SNAPSHOT_COST_FACTOR: u32 = 200;
 /// Snapshot interval without readers. It is capped at half a period so that the history gets every
 /// row.
 const SNAPSHOT_IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest period with which the rows alone keep the snapshots current.
+const ROW_PERIOD_MAX: Duration = Duration::from_secs(1);
 /// Time within which the rows of one period normally arrive.
 const WAVE_DURATION: Duration = Duration::from_millis(80);
 
@@ -40,6 +42,10 @@ pub(super) struct Publisher {
     spare: Option<Snapshot>,
     /// Whether a member's state or record has changed since the last snapshot.
     table_changed: bool,
+    /// The stamp of the table in the last snapshot.
+    stamp: Option<TableStamp>,
+    /// Whether the next snapshot only waits for the rest of the wave.
+    awaits_wave: bool,
     /// Time of the next snapshot, or `None` if nothing has changed.
     due: Option<Instant>,
     last: Instant,
@@ -66,6 +72,8 @@ impl Publisher {
             pending_events: Vec::new(),
             spare: None,
             table_changed: false,
+            stamp: None,
+            awaits_wave: false,
             due: Some(now),
             last: now,
             interval: Duration::ZERO,
@@ -167,6 +175,19 @@ impl Publisher {
         }
     }
 
+    /// Like [`Publisher::schedule`], after an input of the node. Most of those, such as
+    /// acknowledgements and probes, leave the table as it is.
+    pub(super) fn schedule_if_changed(&mut self, now: Instant, node: &Node) {
+        let is_current = self.due.is_none()
+            && self.period <= ROW_PERIOD_MAX
+            && !self.shared.has_snapshot_readers(now)
+            && self.stamp.is_some()
+            && self.stamp == node.table_stamp();
+        if !is_current {
+            self.schedule(now);
+        }
+    }
+
     /// Schedules a snapshot no later than `interval` after the previous one.
     fn publish_within(&mut self, now: Instant, interval: Duration) {
         let due = (self.last + interval).max(now);
@@ -180,6 +201,7 @@ impl Publisher {
             self.publish_within(now, self.interval);
         } else {
             self.due = Some(now + WAVE_DURATION.min(self.period / 4));
+            self.awaits_wave = true;
         }
     }
 
@@ -190,7 +212,8 @@ impl Publisher {
     }
 
     pub(super) fn publish_if_due(&mut self, now: Instant, node: &Node) {
-        if self.due.is_some_and(|due| due <= now) {
+        let has_wave = self.awaits_wave && node.engine().is_wave_complete();
+        if has_wave || self.due.is_some_and(|due| due <= now) {
             self.publish(now, node);
         }
     }
@@ -221,6 +244,8 @@ impl Publisher {
 
         let cost = clock::thread_time().saturating_sub(before);
         self.published += 1;
+        self.stamp = node.table_stamp();
+        self.awaits_wave = false;
         self.due = None;
         self.last = now;
         self.interval = SNAPSHOT_INTERVAL_MIN

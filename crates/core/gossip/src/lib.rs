@@ -71,7 +71,7 @@ mod zones;
 
 pub use config::{Config, PERIODS};
 pub use counters::Counters;
-pub use engine::{ClockInfo, Engine, LinkInfo, LinkRole, MemberRef};
+pub use engine::{ClockInfo, Engine, LinkInfo, LinkRole, MemberRef, TableStamp};
 pub use members::SignedRecord;
 pub use outbox::{Destination, Event, SendError, Transmit};
 pub use pace::PaceInfo;

@@ -16,6 +16,8 @@ use tokio::sync::oneshot;
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Time for the gossip thread to finish the table of a new period.
 const TABLE_DELAY: Duration = Duration::from_millis(20);
+/// How long a table can be delayed by a wave whose rows are slow.
+const TABLE_LATENESS_MAX: Duration = Duration::from_millis(100);
 
 const KEY: &str = "shared_memory";
 
@@ -105,6 +107,8 @@ fn time_to_next_table(table: &Snapshot, now: peermon_model::Instant) -> Duration
     let period = table
         .node(&table.me)
         .map_or(INTERVAL_MAX, |node| node.period);
-    let remaining = period.checked_sub(now - table.taken).unwrap_or(period);
+    let mut expected = [period, period + TABLE_LATENESS_MAX].into_iter();
+    let remaining = expected.find_map(|age| age.checked_sub(now - table.taken));
+    let remaining = remaining.unwrap_or(period);
     remaining.min(INTERVAL_MAX) + TABLE_DELAY
 }

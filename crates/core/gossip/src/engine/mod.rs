@@ -33,7 +33,7 @@ use peermon_trust::{CookieKey, Keyring, NodeKey};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-pub use view::{ClockInfo, LinkInfo, LinkRole, MemberRef};
+pub use view::{ClockInfo, LinkInfo, LinkRole, MemberRef, TableStamp};
 
 /// The gossip state machine of one node.
 ///

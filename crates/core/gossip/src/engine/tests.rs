@@ -42,6 +42,27 @@ fn removed_node_can_rejoin_after_a_year() {
 }
 
 #[test]
+fn table_stamp_changes_with_every_row_and_record() {
+    let mut cluster = TestCluster::new(&["a"; 3]);
+    cluster.loss_ratio = 0.1;
+    cluster.start(0);
+    let view = |cluster: &TestCluster| {
+        let engine = cluster.engine(0);
+        let nodes = cluster.snapshot(0).nodes;
+        let records = Vec::from_iter(nodes.iter().map(|n| (n.record.id, n.record.sequence)));
+        let content = (records, Vec::from_iter(engine.rows()));
+        (engine.table_stamp().expect("no claims or zones"), content)
+    };
+
+    for _ in 0..3_000 {
+        let before = view(&cluster);
+        cluster.run(Duration::from_millis(1));
+        let after = view(&cluster);
+        assert_eq!(before.0 == after.0, before.1 == after.1);
+    }
+}
+
+#[test]
 fn nodes_reconnect_after_year_long_pause() {
     let mut cluster = TestCluster::new(&["a"; 2]);
     cluster.now += days(400);

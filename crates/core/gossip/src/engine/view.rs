@@ -69,6 +69,15 @@ pub struct MemberRef<'a> {
     pub codes: &'a [u8; SLOTS],
 }
 
+/// Identifies the records and rows of the table. See [`Engine::table_stamp`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TableStamp {
+    generation: u64,
+    rows_received: u64,
+    local_row: Version,
+    period: Duration,
+}
+
 /// Creates an entry for `record` whose other fields the caller must fill in.
 fn placeholder_entry(record: &Arc<Record>) -> NodeEntry {
     NodeEntry {
@@ -131,6 +140,20 @@ impl Engine {
             claims,
             clock: Duration::from_micros(clock.0),
         };
+    }
+
+    /// Returns a value that changes whenever a snapshot would, apart from ages and from the states
+    /// that events announce. Returns `None` while there are claims or other zones, which it does not
+    /// cover, and on a node that publishes no rows.
+    pub fn table_stamp(&self) -> Option<TableStamp> {
+        let cx = &self.cx;
+        let publishes = !cx.leaving && !cx.config.listen_only;
+        (publishes && self.claims.is_empty() && !cx.zones.has_remote()).then(|| TableStamp {
+            generation: cx.members.generation(),
+            rows_received: cx.counters.rows_new,
+            local_row: self.local_version(),
+            period: cx.period(),
+        })
     }
 
     fn visible_state(&self, handle: Handle, member: &Member) -> MemberState {

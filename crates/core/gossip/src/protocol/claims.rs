@@ -322,6 +322,10 @@ impl Claims {
         });
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
     /// Returns the active claims for a snapshot. Claims are hidden while their claimant is not up.
     pub(crate) fn claim_entries(&self, cx: &Context, now: Instant) -> Vec<ClaimEntry> {
         let clock = cx.clock.at(now);
