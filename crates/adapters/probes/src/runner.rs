@@ -9,9 +9,9 @@ use peermon_model::Severity;
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum number of threads in probes. Hung mounts alone cannot take them all.
@@ -24,11 +24,11 @@ const PROBE_TARGETS_MAX: usize = 128;
 /// Interval between discoveries of targets, since mounts and name servers can change.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest time for which a report waits for those of the other runs, so that they wake the
-/// receiver only once.
+/// runner and the receiver only once.
 const REPORT_DELAY_MAX: Duration = Duration::from_millis(20);
 
 /// Callback that receives reports. It returns `false` to stop the runner.
-type ReportFn = Box<dyn Fn(Report) -> bool + Send>;
+type ReportFn = Box<dyn Fn(Vec<Report>) -> bool + Send>;
 
 /// An event from [`Probes`].
 #[derive(Debug)]
@@ -41,11 +41,21 @@ pub enum Report {
 
 /// A message to the runner thread.
 enum Message {
-    Run(ProbeId),
-    /// A worker returns a probe with the report of its run. A probe that panicked is not returned.
-    Done(ProbeId, Option<Box<dyn Probe>>, Report),
+    Run(Vec<ProbeId>),
+    /// [`Runs::finished`] has new entries.
+    Finished,
     Context(ProbeContext),
     Shutdown,
+}
+
+/// The runs that the runner has given to the workers.
+#[derive(Default)]
+struct Runs {
+    unfinished: usize,
+    /// Each probe with the report of its run. A probe that panicked is not returned.
+    finished: Vec<(ProbeId, Option<Box<dyn Probe>>, Report)>,
+    /// When the runner will take `finished` by itself. Only the last run has to wake it before that.
+    collect_at: Option<Instant>,
 }
 
 /// Handle to the probe runner thread.
@@ -68,7 +78,7 @@ impl Probes {
     pub fn start(
         disabled: &[String],
         context: ProbeContext,
-        report: impl Fn(Report) -> bool + Send + 'static,
+        report: impl Fn(Vec<Report>) -> bool + Send + 'static,
     ) -> io::Result<Self> {
         let kinds = KINDS
             .iter()
@@ -95,6 +105,7 @@ impl Probes {
                 omitted: runner_omitted,
                 next_id: 0,
                 pool: Pool::new("probe"),
+                runs: Arc::default(),
                 results,
                 report,
             };
@@ -112,9 +123,11 @@ impl Probes {
         self.omitted.load(Ordering::Relaxed)
     }
 
-    /// Starts a run of a target, unless it no longer exists or is still running.
-    pub fn run(&self, id: ProbeId) {
-        self.sender.send(Message::Run(id)).ok();
+    /// Starts a run of each target, unless it no longer exists or is still running.
+    pub fn run(&self, ids: Vec<ProbeId>) {
+        if !ids.is_empty() {
+            self.sender.send(Message::Run(ids)).ok();
+        }
     }
 
     /// Replaces the context for subsequent runs.
@@ -148,6 +161,7 @@ struct Runner {
     omitted: Arc<AtomicUsize>,
     next_id: u64,
     pool: Pool,
+    runs: Arc<Mutex<Runs>>,
     results: Sender<Message>,
     report: ReportFn,
 }
@@ -155,39 +169,32 @@ struct Runner {
 impl Runner {
     fn serve(mut self, messages: &Receiver<Message>) {
         let mut next_discovery = Instant::now();
-        let mut reports = Vec::new();
-        let mut reports_due = None;
         loop {
             let now = Instant::now();
             if next_discovery <= now {
                 next_discovery = now + DISCOVERY_INTERVAL;
                 if let Some(targets) = self.discover()
-                    && !(self.report)(Report::Targets(targets))
+                    && !(self.report)(vec![Report::Targets(targets)])
                 {
                     return;
                 }
             }
 
-            let is_idle = self.targets.iter().all(|target| target.probe.is_some());
-            if reports_due.take_if(|due| is_idle || *due <= now).is_some()
-                && !reports.drain(..).all(&self.report)
-            {
+            let reports = self.collect(now);
+            if !reports.is_empty() && !(self.report)(reports) {
                 return;
             }
 
             let stall_check = self.pool.grow_if_stalled(now, THREADS_MAX);
-            let wait = stall_check
-                .unwrap_or(Duration::MAX)
-                .min(reports_due.unwrap_or(next_discovery) - now);
+            let due = lock(&self.runs).collect_at.unwrap_or(next_discovery);
+            let wait = stall_check.unwrap_or(Duration::MAX).min(due - now);
             match messages.recv_timeout(wait) {
-                Ok(Message::Run(id)) => self.start_run(id),
-                Ok(Message::Done(id, probe, report)) => {
-                    if let Some(target) = self.target(id) {
-                        target.probe = Some(probe.unwrap_or_else(&target.make));
+                Ok(Message::Run(ids)) => {
+                    let due = Instant::now() + REPORT_DELAY_MAX;
+                    lock(&self.runs).collect_at.get_or_insert(due);
+                    for id in ids {
+                        self.start_run(id);
                     }
-                    self.start_waiting();
-                    reports.push(report);
-                    reports_due.get_or_insert(Instant::now() + REPORT_DELAY_MAX);
                 }
                 Ok(Message::Context(context)) => {
                     if context.peers.is_empty() != self.context.peers.is_empty() {
@@ -196,9 +203,33 @@ impl Runner {
                     self.context = Arc::new(context);
                 }
                 Ok(Message::Shutdown) | Err(RecvTimeoutError::Disconnected) => return,
-                Err(RecvTimeoutError::Timeout) => {}
+                Ok(Message::Finished) | Err(RecvTimeoutError::Timeout) => {}
             }
         }
+    }
+
+    /// Takes back the probes that have finished, and returns their reports, unless those should
+    /// wait for others.
+    fn collect(&mut self, now: Instant) -> Vec<Report> {
+        let mut runs = lock(&self.runs);
+        // A run that waits for its server can start only when another is taken back.
+        let may_wait = runs.unfinished > 0 && self.waiting.is_empty();
+        runs.collect_at = runs.collect_at.filter(|due| may_wait && now < *due);
+        if runs.collect_at.is_some() {
+            return Vec::new();
+        }
+        let finished = std::mem::take(&mut runs.finished);
+        drop(runs);
+
+        let mut reports = Vec::new();
+        for (id, probe, report) in finished {
+            if let Some(target) = self.target(id) {
+                target.probe = Some(probe.unwrap_or_else(&target.make));
+            }
+            reports.push(report);
+        }
+        self.start_waiting();
+        reports
     }
 
     /// Updates the list of targets, and returns it if it has changed.
@@ -274,6 +305,8 @@ impl Runner {
         };
         let context = Arc::clone(&self.context);
         let results = self.results.clone();
+        let runs = Arc::clone(&self.runs);
+        lock(&runs).unfinished += 1;
         self.pool.submit(move || {
             let started = Instant::now();
             let result = catch_unwind(AssertUnwindSafe(|| probe.run(&context)));
@@ -286,10 +319,22 @@ impl Runner {
                 )
             });
             let report = Report::Done(id, result, started.elapsed());
-            // The runner may have stopped in the meantime.
-            results.send(Message::Done(id, probe, report)).ok();
+
+            let mut runs = lock(&runs);
+            runs.unfinished -= 1;
+            runs.finished.push((id, probe, report));
+            let wakes_runner = runs.unfinished == 0 || runs.collect_at.is_none();
+            drop(runs);
+            if wakes_runner {
+                // The runner may have stopped in the meantime.
+                results.send(Message::Finished).ok();
+            }
         });
     }
+}
+
+fn lock(runs: &Mutex<Runs>) -> MutexGuard<'_, Runs> {
+    runs.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn describe(id: ProbeId, kind: &Kind, spec: &TargetSpec) -> ProbeTarget {
@@ -311,7 +356,6 @@ fn describe(id: ProbeId, kind: &Kind, spec: &TargetSpec) -> ProbeTarget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Mutex;
 
     static KIND: Kind = Kind {
         name: "test",
@@ -357,9 +401,14 @@ mod tests {
         }
     }
 
+    fn report_channel() -> (ReportFn, Receiver<Report>) {
+        let (sender, receiver) = channel();
+        let send = move |reports: Vec<Report>| reports.into_iter().all(|r| sender.send(r).is_ok());
+        (Box::new(send), receiver)
+    }
+
     fn start() -> (Probes, Receiver<Report>) {
-        let (sender, reports) = channel();
-        let report = Box::new(move |report| sender.send(report).is_ok());
+        let (report, reports) = report_channel();
         let probes = Probes::start_kinds(vec![&KIND], context(1), report);
         (probes.expect("a thread"), reports)
     }
@@ -388,8 +437,7 @@ mod tests {
                     .collect()
             },
         };
-        let (sender, reports) = channel();
-        let report = Box::new(move |report| sender.send(report).is_ok());
+        let (report, reports) = report_channel();
         let probes = Probes::start_kinds(vec![&MANY, &KIND], context(1), report).expect("a thread");
 
         let Ok(Report::Targets(targets)) = reports.recv() else {
@@ -408,8 +456,7 @@ mod tests {
         let (same, new) = next_targets(&reports);
         assert!(same == fixed && new != old);
 
-        probes.run(old);
-        probes.run(new);
+        probes.run(vec![old, new]);
         assert_eq!(next_message(&reports), "port 2 with 2 members");
     }
 
@@ -419,9 +466,7 @@ mod tests {
         let (probes, reports) = start();
         let (hung, other) = next_targets(&reports);
 
-        for id in [hung, hung, other] {
-            probes.run(id);
-        }
+        probes.run(vec![hung, hung, other]);
         assert_eq!(next_message(&reports), "port 1 with 1 members");
 
         drop(closed);
@@ -460,15 +505,12 @@ mod tests {
         }
 
         let outage = DEAD.lock();
-        let (sender, reports) = channel();
-        let report = Box::new(move |report| sender.send(report).is_ok());
+        let (report, reports) = report_channel();
         let probes = Probes::start_kinds(vec![&SERVERS], context(1), report).expect("a thread");
         let Ok(Report::Targets(targets)) = reports.recv() else {
             panic!("expected targets");
         };
-        for target in targets {
-            probes.run(target.id);
-        }
+        probes.run(targets.iter().map(|target| target.id).collect());
         assert_eq!(next_message(&reports), "port 1 with 1 members");
         assert!(STARTED.load(Ordering::Relaxed) <= RUNS_PER_SERVER_MAX);
 
@@ -486,7 +528,7 @@ mod tests {
         let (_, moving) = next_targets(&reports);
 
         for _ in 0..2 {
-            probes.run(moving);
+            probes.run(vec![moving]);
             assert!(next_message(&reports).contains("panicked"));
         }
     }

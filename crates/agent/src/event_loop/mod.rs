@@ -272,8 +272,10 @@ impl EventLoop {
                     self.publish_facts(now);
                 }
             }
-            Message::Probe(started, report) => {
-                self.probes.handle_report(now, node, started, report);
+            Message::Probe(started, reports) => {
+                for report in reports {
+                    self.probes.handle_report(now, node, started, report);
+                }
                 self.publisher.schedule_if_changed(now, node);
             }
             Message::HttpProbed(id, fault) => {

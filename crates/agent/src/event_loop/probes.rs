@@ -37,7 +37,7 @@ impl SelfProbes {
         if matches!(config.collect.sample_source, ValueSource::Host)
             && !disabled.iter().any(|name| name == "all")
         {
-            let report = move |report| sender.send(Message::Probe(now, report));
+            let report = move |reports| sender.send(Message::Probe(now, reports));
             match Probes::start(&disabled, context.clone(), report) {
                 Ok(started) => probes = Some(started),
                 Err(error) => {
@@ -80,10 +80,8 @@ impl SelfProbes {
 
     /// Starts the runs that are due.
     pub(super) fn start_runs(&self, node: &mut Node) {
-        while let Some(probes) = &self.probes
-            && let Some(id) = node.poll_self_probe()
-        {
-            probes.run(id);
+        if let Some(probes) = &self.probes {
+            probes.run(std::iter::from_fn(|| node.poll_self_probe()).collect());
         }
     }
 

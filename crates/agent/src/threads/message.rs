@@ -28,8 +28,8 @@ pub(crate) enum Message {
     SeedResolved(ResolvedSeed),
     /// A write to the state directory failed.
     StoreFailed(StateError),
-    /// A self-probe report, tagged with the start time of the prober that produced it.
-    Probe(Instant, peermon_probes::Report),
+    /// Self-probe reports, tagged with the start time of the prober that produced them.
+    Probe(Instant, Vec<peermon_probes::Report>),
     /// An HTTP probe of a peer finished, with the fault if it failed.
     HttpProbed(NodeId, Option<peermon_model::PeerFault>),
     /// A feature changed the extensions of the local record.
