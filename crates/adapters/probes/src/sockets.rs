@@ -3,12 +3,13 @@
 use crate::probe::{Kind, Probe, ProbeContext, TargetSpec};
 use peermon_health::ProbeOutcome;
 use peermon_model::Severity;
-use rustix::io::Errno;
+use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::net::{AddressFamily, SocketType, socket};
 use std::time::Duration;
 
-/// Number of unconnected sockets opened per run, as in CoDeeN.
-const SOCKETS: usize = 50;
+/// Number of descriptors that a run holds, as in CoDeeN. They share one socket, which costs the
+/// kernel far less. The `limits` probe covers a system that has nearly used up its files.
+const DESCRIPTORS: usize = 50;
 /// Time between runs, as in CoDeeN.
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -35,9 +36,13 @@ struct Sockets;
 
 impl Probe for Sockets {
     fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
-        let mut open = Vec::with_capacity(SOCKETS);
-        for _ in 0..SOCKETS {
-            match socket(AddressFamily::INET, SocketType::STREAM, None) {
+        let mut open = Vec::with_capacity(DESCRIPTORS);
+        for _ in 0..DESCRIPTORS {
+            let opened = match open.first() {
+                None => socket(AddressFamily::INET, SocketType::STREAM, None),
+                Some(first) => fcntl_dupfd_cloexec(first, 0),
+            };
+            match opened {
                 Ok(s) => open.push(s),
                 // IPv4 is disabled on this host.
                 Err(Errno::AFNOSUPPORT) => return None,
