@@ -317,8 +317,9 @@ async fn repair((replicator, puller): (Arc<Replicator>, Puller)) {
     let Admin { cx, store, agent } = &replicator.admin;
     let mut addresses = Attempts(BTreeMap::new());
     replicator.report(&cx.host.table());
+    let mut ticker = cx.rounds.ticker(REPAIR_INTERVAL);
     for round in 1..=u64::MAX {
-        sleep(REPAIR_INTERVAL).await;
+        ticker.tick().await;
         let table = cx.host.table();
         let own = store.state().replica.digest().map(u64::to_le_bytes);
 
