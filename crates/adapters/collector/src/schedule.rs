@@ -81,6 +81,11 @@ impl Schedule {
         self.is_fast = is_fast;
     }
 
+    /// Returns whether the CPU budget applies, and so needs the CPU time of each run.
+    pub(crate) fn is_budgeted(&self) -> bool {
+        self.is_budgeted
+    }
+
     /// Records the CPU time of a run.
     pub(crate) fn record_cost(&mut self, cost: Duration) {
         if self.is_budgeted {

@@ -123,7 +123,11 @@ impl Slot {
         self.last_run = Some(now);
         let with_details =
             !self.entry.has_summary || self.details.try_refresh(now, demand, task.sample_count());
-        task.prepare(self.schedule.interval(demand), with_details);
+        task.prepare(
+            self.schedule.interval(demand),
+            with_details,
+            self.schedule.is_budgeted(),
+        );
         Some(task)
     }
 

@@ -16,6 +16,8 @@ pub(super) struct Task {
     before_run: Option<fn(&str)>,
     interval: Duration,
     with_details: bool,
+    /// Whether to measure `cost`, which takes two system calls.
+    with_cost: bool,
     out: Vec<Sample>,
     kept: usize,
     /// The error of the last run. It is part of the state, so that a late run keeps it.
@@ -30,6 +32,7 @@ impl Task {
             before_run,
             interval: Duration::ZERO,
             with_details: true,
+            with_cost: false,
             out: Vec::new(),
             kept: 0,
             cost: Duration::ZERO,
@@ -39,15 +42,21 @@ impl Task {
         }
     }
 
-    /// Sets [`Round::interval`] and [`Round::with_details`] for the next run.
-    pub(super) fn prepare(&mut self, interval: Duration, with_details: bool) {
+    /// Sets [`Round::interval`] and [`Round::with_details`] for the next run, and whether it
+    /// measures its [cost](Task::cost).
+    pub(super) fn prepare(&mut self, interval: Duration, with_details: bool, with_cost: bool) {
+        self.with_cost = with_cost;
         self.interval = interval;
         self.with_details = with_details;
     }
 
     /// Runs the collector, which may block. A panic becomes a failure.
     pub(super) fn run(&mut self, round: &Round) {
-        let (result, cost) = measure_cpu(|| self.collect(round));
+        let (result, cost) = if self.with_cost {
+            measure_cpu(|| self.collect(round))
+        } else {
+            (self.collect(round), Duration::ZERO)
+        };
         self.cost = cost;
         self.failure = result.err();
     }
