@@ -54,6 +54,11 @@ impl Engine {
             for link in self.cx.links.iter_mut().filter(|link| !link.has_work()) {
                 link.recovery_mut().hasten_ack(now);
             }
+            let sample = self.cx.waves.next_sample();
+            let are_all_up = self.members_up() == self.cx.members.len();
+            if are_all_up && sample <= now + Duration::from_secs(1) {
+                self.joiner.postpone_reconnect(now, sample);
+            }
         }
         self.cx.waves.set_complete(is_complete);
     }

@@ -263,7 +263,18 @@ impl Joiner {
                 }
             }
         }
+        self.set_deadline(now);
+    }
 
+    /// Looks for a down member to contact no earlier than `until`.
+    pub(crate) fn postpone_reconnect(&mut self, now: Instant, until: Instant) {
+        if now < self.deadline && self.reconnect_at < until {
+            self.reconnect_at = until;
+            self.set_deadline(now);
+        }
+    }
+
+    fn set_deadline(&mut self, now: Instant) {
         let seeds = self.seeds.iter().map(|s| s.next_attempt);
         let timers = seeds.chain([self.reconnect_at, self.announce_at]);
         let next = timers.filter(|t| *t > now).min();
