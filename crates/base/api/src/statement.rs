@@ -21,6 +21,11 @@ pub const INSTALLATIONS: SettingKey<Vec<peermon_model::FormerInstallation>> =
 /// The labels that nodes had before a change or their removal, by [`peermon_model::FormerLabels::key`].
 pub const FORMER_LABELS: SettingKey<peermon_model::FormerLabels> =
     SettingKey::new("former-labels/");
+/// Older [`FORMER_LABELS`]. A key begins with the [`first_key`](peermon_model::FormerLabels::first_key) of the newest.
+pub const PACKED_LABELS: SettingKey<peermon_model::PackedLabels> =
+    SettingKey::new("packed-labels/");
+/// The time of the newest change of labels that was dropped for lack of space, if any was.
+pub const LABELS_KNOWN_SINCE: SettingKey<Timestamp> = SettingKey::new("labels-known-since");
 
 /// Returns whether a key is part of the roster, which administrator nodes keep by themselves.
 pub fn is_in_roster(key: &str) -> bool {
@@ -28,6 +33,8 @@ pub fn is_in_roster(key: &str) -> bool {
         ROSTER.as_str(),
         INSTALLATIONS.as_str(),
         FORMER_LABELS.as_str(),
+        PACKED_LABELS.as_str(),
+        LABELS_KNOWN_SINCE.as_str(),
     ]
     .iter()
     .any(|prefix| key.starts_with(prefix))

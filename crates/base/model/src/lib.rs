@@ -80,7 +80,9 @@ pub use probe::{Outcome, PeerFault, ProbeResult, Severity};
 pub use quantity::Quantiser;
 pub use record::{CustomVital, Extension, Finding, Notice, Record, Sequence};
 pub use registry::Registry;
-pub use roster::{FormerInstallation, FormerLabels, Members, RosterEntry, Witness};
+pub use roster::{
+    FormerInstallation, FormerLabels, LabelChange, Members, PackedLabels, RosterEntry, Witness,
+};
 pub use sample::{CollectorReport, LabelValues, Sample, Samples};
 pub use secret::Secret;
 pub use selector::{

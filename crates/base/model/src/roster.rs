@@ -69,7 +69,80 @@ pub struct FormerLabels {
     pub labels: BTreeMap<String, String>,
 }
 
+/// Many [`FormerLabels`] in one setting.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PackedLabels {
+    /// The [`NodeId::nid`], the name, the Unix millisecond, and the position in `labels` of each.
+    changes: Vec<(u64, String, i64, usize)>,
+    labels: Vec<BTreeMap<String, String>>,
+}
+
+/// A view of one [`FormerLabels`], which may be packed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LabelChange<'a> {
+    /// The [`NodeId::nid`] of the node.
+    pub node: u64,
+    /// Its name at that time.
+    pub name: &'a str,
+    /// When it got other labels, or was removed.
+    pub until: crate::Timestamp,
+    /// The labels until then.
+    pub labels: &'a BTreeMap<String, String>,
+}
+
+impl PackedLabels {
+    /// Adds a change, and returns about how many bytes of JSON that takes.
+    pub fn push(&mut self, former: &FormerLabels) -> usize {
+        /// The numbers and punctuation of a change, and the punctuation of a label.
+        const CHANGE_BYTES: usize = 44;
+        const LABEL_BYTES: usize = 6;
+
+        let mut bytes = CHANGE_BYTES + former.name.len();
+        let known = self.labels.iter().position(|one| *one == former.labels);
+        let position = known.unwrap_or_else(|| {
+            for (name, value) in &former.labels {
+                bytes += LABEL_BYTES + name.len() + value.escape_default().count();
+            }
+            self.labels.push(former.labels.clone());
+            self.labels.len() - 1
+        });
+        let until = former.until.as_millis();
+        self.changes
+            .push((former.id.nid(), former.name.clone(), until, position));
+        bytes
+    }
+
+    /// Lists the changes in the order in which they were added.
+    pub fn changes(&self) -> impl Iterator<Item = LabelChange<'_>> {
+        let all = self.changes.iter();
+        all.filter_map(|(node, name, until, position)| {
+            Some(LabelChange {
+                node: *node,
+                name,
+                until: crate::Timestamp::from_millis(*until),
+                labels: self.labels.get(*position)?,
+            })
+        })
+    }
+
+    /// Returns the time of the newest change.
+    pub fn end(&self) -> crate::Timestamp {
+        let times = self.changes().map(|change| change.until);
+        times.max().unwrap_or_default()
+    }
+}
+
 impl FormerLabels {
+    /// Returns the same view that a pack gives.
+    pub fn as_change(&self) -> LabelChange<'_> {
+        LabelChange {
+            node: self.id.nid(),
+            name: &self.name,
+            until: self.until,
+            labels: &self.labels,
+        }
+    }
+
     /// Returns the labels that the roster's `entry` gives the node `id`.
     pub fn of(id: NodeId, entry: &RosterEntry, until: crate::Timestamp) -> Option<FormerLabels> {
         Some(FormerLabels {

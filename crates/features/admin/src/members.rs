@@ -5,11 +5,10 @@ use crate::api::{
     identifies,
 };
 use crate::state::State;
-use crate::{Admin, drain, sync};
+use crate::{Admin, drain, former_labels, sync};
 use peermon_api::history::IsOnlyCopy;
-use peermon_api::statement::{FORGOTTEN, FORMER_LABELS, ROSTER};
+use peermon_api::statement::{FORGOTTEN, ROSTER};
 use peermon_api::{Caller, Error};
-use peermon_model::FormerLabels;
 use peermon_model::{Members, NodeId};
 use peermon_runtime::{is_live, now};
 use peermon_settings::{
@@ -367,7 +366,7 @@ async fn require_copy(admin: &Admin, node: &peermon_model::NodeEntry) -> Result<
     match admin.cx.peer_call(admin.cx.host.id(), &request).await {
         Ok(true) => Err(Error::Conflict(format!(
             "no running node has a copy of all the history of {name}; start {name} or the other stopped \
-             nodes, or give that history up with `peermon nodes remove {name} --delete-history`",
+             or removed nodes, or give that history up with `peermon nodes remove {name} --delete-history`",
             name = node.record.name
         ))),
         // A daemon can be built without history.
@@ -398,14 +397,10 @@ impl Edit for Forget {
             let expires = draft.time() + DEPARTURE_GRACE;
             draft.set_until(format!("{FORGOTTEN}{id}"), &last, Some(expires))?;
             draft.delete(format!("{ROSTER}{id}"))?;
-            // The labels of a replaced installation have already been recorded, if they differ.
-            let entry = members.recorded.get(id);
-            let entry = entry.filter(|entry| entry.replaced_by.is_none());
-            let former = entry.and_then(|entry| FormerLabels::of(*id, entry, draft.time()));
-            if let Some(former) = former {
-                // Without labels, it only ends the node's series.
-                let expires = former.labels.is_empty().then_some(expires);
-                draft.set_until(format!("{FORMER_LABELS}{}", former.key()), &former, expires)?;
+            if let Some(entry) = members.recorded.get(id)
+                && let Some((former, expires)) = former_labels::of_removal(*id, entry, draft.time())
+            {
+                draft.set_until(former_labels::key(&former), &former, expires)?;
             }
             names.push(format!("{name} ({})", id.short()));
             removed.insert(*id, name);

@@ -53,6 +53,7 @@ async fn keep_roster(admin: Admin) {
             wait_for_turn(&admin).await;
             record(&admin).await;
         }
+        shrink_former_labels(&admin).await;
 
         let is_young = |node: &NodeEntry| node.in_state <= 2 * LASTING;
         let is_pending =
@@ -123,15 +124,36 @@ async fn record(admin: &Admin) {
     admin.cx.set_problem("roster", problem);
 }
 
+async fn shrink_former_labels(admin: &Admin) {
+    let is_due = || {
+        let state = admin.store.state();
+        may_change_roster(admin, &state, &admin.cx.host.table())
+            && former_labels::can_shrink(&state.replica)
+    };
+    if !is_due() {
+        return;
+    }
+    wait_for_turn(admin).await;
+    if is_due()
+        && let Err(error) = former_labels::shrink(admin).await
+    {
+        tracing::warn!(%error, "cannot pack the former labels of nodes");
+    }
+}
+
+fn may_change_roster(admin: &Admin, state: &State, table: &Snapshot) -> bool {
+    // A node that is behind could bring back members that have been removed.
+    let mut digests = live_peers(table).map(sync::advertised_digest).peekable();
+    let is_current =
+        digests.peek().is_none() || digests.any(|d| d.is_none() || d == state.replica.digest());
+    is_keeper(admin, state) && is_current
+}
+
 /// Returns the changes of the roster that this node may and should make.
 fn roster_statements(admin: &Admin) -> Vec<Statement> {
     let state = admin.store.state();
     let table = admin.cx.host.table();
-    // A node that is behind could bring back members that have been removed.
-    let mut digests = live_peers(&table).map(sync::advertised_digest).peekable();
-    let is_current =
-        digests.peek().is_none() || digests.any(|d| d.is_none() || d == state.replica.digest());
-    if !is_keeper(admin, &state) || !is_current {
+    if !may_change_roster(admin, &state, &table) {
         return Vec::new();
     }
 
@@ -146,7 +168,8 @@ fn roster_statements(admin: &Admin) -> Vec<Statement> {
     let former = Vec::from_iter(changes.iter().filter_map(|(id, entry)| {
         record_installation(admin, &state, &table, *id, entry.as_ref()?)
     }));
-    let labels = former_labels::statements(&state, &table, &changes, now);
+    let mut labels = former_labels::statements(&state, &table, &changes, now);
+    labels.extend(former_labels::of_revoked(&state.replica, now));
     let statements = changes.into_iter().map(|(id, entry)| {
         let is_replaced = entry.as_ref().is_some_and(|e| e.replaced_by.is_some());
         let expires = is_replaced.then_some(now + DEPARTURE_GRACE);

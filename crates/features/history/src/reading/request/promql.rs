@@ -14,6 +14,7 @@ use crate::reading::fetch::read;
 use crate::reading::request::gap_points;
 use crate::reading::types::assignment::Work;
 use crate::reading::types::budget::{QueryBudget, api_error, engine_error};
+use crate::reading::types::label_changes;
 use crate::reading::types::node_labels::NodeLabels;
 use crate::reading::types::outcome::{Combination, INLINE_BYTES_MAX, Report};
 use crate::reading::types::window::Window;
@@ -173,6 +174,7 @@ async fn summarise<T: Send + 'static>(
         let mut warnings = warnings(&found.unanswered);
         warnings.extend(found.gap.map(HistoryGap::warning));
         warnings.extend(incomplete.iter().map(incomplete::warning));
+        warnings.extend(label_changes::warning(&scope.cx, || Some(range.start)));
         let evaluation = Evaluation {
             result_type: ResultType::Matrix,
             time: range.end,
@@ -356,6 +358,17 @@ impl Prepared {
         Ok(Prepared { end, ..prepared })
     }
 
+    /// Returns the earliest time whose node labels the result can have, unless the query selects nothing.
+    fn first_time(&self) -> Option<Timestamp> {
+        // An instant selector gives no value to the labels that a node had before its time.
+        let first = |read: &Read| match read.detail {
+            Detail::Latest => read.start + promql::LOOKBACK - 1,
+            Detail::Window => read.start,
+        };
+        let reads = self.query.reads(self.grid).ok()?;
+        reads.iter().map(first).min().map(Timestamp::from_millis)
+    }
+
     fn present(
         &self,
         cx: &Context,
@@ -394,14 +407,7 @@ impl Prepared {
         }
         if self.brief {
             let query = self.query.to_string();
-            let reads = self.query.reads(self.grid)?;
-            // An instant selector gives no value to the labels that a node had before its time.
-            let first = |read: &Read| match read.detail {
-                Detail::Latest => read.start + promql::LOOKBACK - 1,
-                Detail::Window => read.start,
-            };
-            let start = reads.iter().map(first).min();
-            let start = start.map_or(self.end, Timestamp::from_millis);
+            let start = self.first_time().unwrap_or(self.end);
             let node_labels = NodeLabels::since(cx, &cx.host.table(), start, |_| true);
             let node_labels = node_labels.into_unchanged();
             for one in &mut series {
@@ -415,6 +421,7 @@ impl Prepared {
         }
         let warnings = warnings(&report.unanswered).into_iter();
         let warnings = warnings.chain(gap_warning);
+        let warnings = warnings.chain(label_changes::warning(cx, || self.first_time()));
         let warnings = warnings.chain(self.incomplete.iter().map(incomplete::warning));
         Ok(Evaluation {
             result_type,

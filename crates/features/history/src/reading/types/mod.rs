@@ -3,6 +3,7 @@
 pub(crate) mod assignment;
 pub(crate) mod budget;
 pub(crate) mod downtime;
+pub(crate) mod label_changes;
 mod label_periods;
 pub(crate) mod limits;
 pub(crate) mod need;

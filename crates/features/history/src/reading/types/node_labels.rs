@@ -1,10 +1,8 @@
 //! Attaches the labels of a member, such as `zone`, to its series. Each sample gets those of its own time.
 
+use super::label_changes;
 use super::label_periods::{self, Period};
-use peermon_api::statement::FORMER_LABELS;
-use peermon_model::{
-    FormerLabels, LabelSet, Matcher, NodeEntry, Selector, SeriesKey, Snapshot, Timestamp,
-};
+use peermon_model::{LabelSet, Matcher, NodeEntry, Selector, SeriesKey, Snapshot, Timestamp};
 use peermon_promql::{
     self as promql, Millis, Read, StoredSeries, Visitor, matches_series, series_labels,
 };
@@ -43,24 +41,17 @@ impl NodeLabels {
         is_wanted: impl Fn(&str) -> bool,
     ) -> NodeLabels {
         let mut all = NodeLabels::new(table, &is_wanted);
-        let first = FormerLabels::first_key(start);
-        let changes = cx
-            .settings
-            .watch()
-            .borrow()
-            .list_from(FORMER_LABELS, &first);
-        for former in changes.into_values() {
+        label_changes::visit(cx, table, start, |former, node| {
             // History follows a node to its present name.
-            let node = table.node(&former.id);
-            let name = node.map_or(former.name.as_str(), |node| node.record.name.as_str());
+            let name = node.map_or(former.name, |node| node.record.name.as_str());
             if is_wanted(name) {
                 let labels = former.labels.iter();
                 let labels = LabelSet::from_iter(labels.map(|(k, v)| (k.as_str(), v.as_str())));
                 let periods = all.former.entry(name.into()).or_default();
                 periods.push((former.until.as_millis(), labels));
-                all.names.extend(former.labels.into_keys());
+                all.names.extend(former.labels.keys().cloned());
             }
-        }
+        });
         all
     }
 
