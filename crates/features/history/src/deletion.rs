@@ -3,12 +3,13 @@
 //! The request is a cluster setting, so a holder that is off now deletes its copy when it returns.
 
 use crate::api::{DeleteHistory, RecordedHistory, RecordedHistoryQuery};
+use crate::reading::types::label_changes;
 use crate::recording::recorder::HEARTBEAT;
 use crate::replication::ring;
 use crate::store::worker::Worker;
 use peermon_api::history::{HistorySource, IsOnlyCopy, QUERY_TIMEOUT};
 use peermon_api::query::Evaluate;
-use peermon_api::statement::SettingKey;
+use peermon_api::statement::{ROSTER, SettingKey};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_model::names::{JOB, UP};
 use peermon_model::{NodeEntry, NodeId, Selector, Snapshot, Timestamp};
@@ -105,7 +106,7 @@ async fn is_only_copy(cx: Context, _: NodeId, IsOnlyCopy(id): IsOnlyCopy) -> Res
     let Some(author) = author.filter(|_| others.any(|node| makes_copies(&node))) else {
         return Ok(false);
     };
-    if author.hidden || was_too_brief(&table, author) {
+    if author.hidden || was_too_brief(&cx, &table, author) {
         return Ok(false);
     }
 
@@ -115,50 +116,80 @@ async fn is_only_copy(cx: Context, _: NodeId, IsOnlyCopy(id): IsOnlyCopy) -> Res
     let likely = ring::holders(&table, &[author.record.name.to_string()]);
     for nodes in [likely, ring::live_nodes(&table)] {
         let answers = cx.fan_out(nodes, &request).await.into_iter();
-        if answers
-            .flat_map(|(_, logs)| logs)
-            .any(|logs| !logs.is_empty())
-        {
-            return lacks_part(&cx, &table, author).await;
+        let logs = answers.flat_map(|(_, logs)| logs).flatten();
+        if let Some(copied_until) = logs.map(|log| log.until).max() {
+            // A pushed sample can have a time in the future.
+            let copied_until = copied_until.min(now() - author.in_state);
+            return lacks_part(&cx, &table, author, copied_until).await;
         }
     }
     Ok(true)
 }
 
-/// Returns whether the copies on running nodes lack a period of a node's history that a stopped node may have. It looks
-/// as far back as this node's own samples reach.
-async fn lacks_part(cx: &Context, table: &Snapshot, author: &NodeEntry) -> Result<bool, Error> {
-    if are_others_running(table, author) {
-        return Ok(false);
-    }
+/// Returns whether the copies on running nodes, which end at `copied_until`, lack a period of a node's history that it or
+/// a former holder may have. It looks as far back as this node's own samples reach.
+async fn lacks_part(
+    cx: &Context,
+    table: &Snapshot,
+    author: &NodeEntry,
+    copied_until: Timestamp,
+) -> Result<bool, Error> {
     let tiers = cx.retention();
     let seconds = tiers.first().map_or(0.0, |raw| raw.achieved_seconds);
+    let span = Duration::from_secs(seconds.max(1.0).ceil() as u64);
+    let end = now().whole_millis();
     let name = author.record.name.as_str();
     let request = Evaluate {
         query: format!(
             "max_over_time({}{{instance={name:?}}}[{}s])",
             HEARTBEAT.name,
-            seconds.max(1.0).ceil()
+            span.as_secs()
         ),
+        to: Some(end),
         source: HistorySource::Embedded,
         ..Evaluate::default()
     };
-    let unanswered = cx.call(&request).await?.unanswered;
-    Ok(unanswered
-        .iter()
-        .any(|one| one.node == name && !one.unknown.is_empty()))
+    let unanswered = cx.call(&request).await?.unanswered.into_iter();
+    let mut unknown = unanswered
+        .filter(|one| one.node == name)
+        .flat_map(|one| one.unknown);
+
+    // While all holders run, the time before the copies has been deleted for lack of space, and the time after them
+    // is unknown only because no node ran then. A period within them was recorded, and is missing.
+    let may_lack_holder = may_lack_holder(cx, table, author, copied_until);
+    let start = end - span + Duration::from_secs(1);
+    Ok(unknown.any(|[from, until]| may_lack_holder || (start < from && until <= copied_until)))
 }
 
-fn are_others_running(table: &Snapshot, author: &NodeEntry) -> bool {
-    let is_other = |node: &&NodeEntry| !node.hidden && node.record.name != author.record.name;
-    table.nodes.iter().filter(is_other).all(is_live)
+/// Returns whether another member than `author` has stopped, or has been removed or reinstalled after `since`. The order
+/// in which stopped nodes are removed therefore makes no difference.
+fn may_lack_holder(cx: &Context, table: &Snapshot, author: &NodeEntry, since: Timestamp) -> bool {
+    let name = author.record.name.as_str();
+    let is_other = |node: &&NodeEntry| !node.hidden && node.record.name.as_str() != name;
+    let has_stopped = !table.nodes.iter().filter(is_other).all(is_live);
+
+    let mut was_removed = false;
+    label_changes::visit(cx, table, since, |change, node| {
+        was_removed |= change.name != name && node.is_none_or(|node| node.hidden);
+    });
+
+    let watch = cx.settings.watch();
+    let settings = watch.borrow();
+    let was_reinstalled = settings.list(ROSTER).iter().any(|(id, entry)| {
+        let setting = settings.0.get(&format!("{ROSTER}{id}"));
+        entry.name != name
+            && entry.replaced_by.is_some()
+            && setting.is_some_and(|setting| setting.time > since)
+    });
+    has_stopped || was_removed || was_reinstalled
 }
 
 /// Returns whether a node has stopped before it could make copies, rather than lost its holders.
-fn was_too_brief(table: &Snapshot, author: &NodeEntry) -> bool {
+fn was_too_brief(cx: &Context, table: &Snapshot, author: &NodeEntry) -> bool {
     // An incarnation is the time of a start.
     let started = crate::timestamp(author.record.incarnation.0.into());
-    (now() - author.in_state).since(started) < FIRST_COPY_TIME && are_others_running(table, author)
+    let stopped = now() - author.in_state;
+    stopped.since(started) < FIRST_COPY_TIME && !may_lack_holder(cx, table, author, stopped)
 }
 
 async fn list_recorded(

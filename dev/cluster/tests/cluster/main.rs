@@ -8,6 +8,7 @@ mod lab;
 mod large;
 mod month;
 mod remote_write;
+mod removal;
 mod seeds;
 mod slow_scrapes;
 mod takeover;
