@@ -106,6 +106,17 @@ impl Lost {
         }
     }
 
+    /// Returns whether one of the `recorders` of the series `key` is no longer a member, and no member has its name.
+    pub(crate) fn is_removed<'a>(
+        &self,
+        recorders: impl Iterator<Item = &'a Recorder>,
+        key: &SeriesKey,
+    ) -> bool {
+        let mut ids = recorders.filter_map(Recorder::node);
+        let mut names = self.table.nodes.iter().map(|node| &node.record.name);
+        ids.any(|id| self.table.node(id).is_none()) && names.all(|name| name.as_str() != key.target)
+    }
+
     /// Returns the time at which the member `name` was lost, or `None` if it is not lost.
     pub(crate) fn since(&self, name: &str) -> Option<Millis> {
         self.since.get(name).copied()
@@ -260,10 +271,14 @@ pub(crate) fn outages(heartbeats: &TieredSeries, until: Millis) -> Vec<Range<Mil
 }
 
 /// Inserts an end marker into `data`, a series of a member, at the start of each of the member's `outages`. If `data`
-/// is the member's `up`, inserts a 0 instead.
-pub(crate) fn end_at_outages(data: TieredSeries, outages: &[Range<Millis>]) -> TieredSeries {
+/// is the member's `up`, inserts a 0 instead, unless the member `is_removed`. Nobody knows then whether it was down.
+pub(crate) fn end_at_outages(
+    data: TieredSeries,
+    outages: &[Range<Millis>],
+    is_removed: bool,
+) -> TieredSeries {
     let key = &data.series.key;
-    let is_up = key.metric == UP && key.labels.is_empty();
+    let is_up = key.metric == UP && key.labels.is_empty() && !is_removed;
     interrupt(data, outages, if is_up { 0.0 } else { STALE })
 }
 
@@ -421,7 +436,7 @@ mod tests {
         let added = |metric: &str, seconds: &[Millis]| {
             let mut data = ones("n0", seconds.iter().copied());
             Arc::make_mut(&mut data.series).key = SeriesKey::new("n0", metric);
-            let mut samples = end_at_outages(data, &outages).samples;
+            let mut samples = end_at_outages(data, &outages, false).samples;
             samples.retain(|(_, value)| *value != 1.0);
             format!("{samples:?}")
         };

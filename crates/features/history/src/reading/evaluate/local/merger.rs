@@ -102,11 +102,13 @@ impl<'a, 's> Merger<'a, 's> {
 
         let stops_with_member = (own.is_none() || is_about_this_node)
             && others.keys().all(|one| storage.lost.is_subject(one, key));
+        let is_of_removed = stops_with_member && storage.lost.is_removed(others.keys(), key);
         let mut data = storage.combine(self.need, own, others, targets, self.own_start)?;
         data.is_live = point.is_some();
         Some(Found {
             data,
             stops_with_member,
+            is_of_removed,
         })
     }
 
@@ -128,6 +130,7 @@ impl<'a, 's> Merger<'a, 's> {
                 visit(Found {
                     data,
                     stops_with_member: true,
+                    is_of_removed: false,
                 })?;
             }
         }

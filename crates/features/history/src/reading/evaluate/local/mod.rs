@@ -153,6 +153,8 @@ struct Found {
     /// Whether the series was recorded only by the member that it describes, like `cpu.busy`. Such a series stops
     /// whenever that member stops.
     stops_with_member: bool,
+    /// Whether that member has been removed or revoked.
+    is_of_removed: bool,
 }
 
 type Visit<'a, T> = dyn FnMut(T) -> Result<(), promql::Error> + 'a;
@@ -215,7 +217,7 @@ impl<'a> NodeStorage<'a> {
             let raw = tiers.iter().find(|tier| tier.tier == "raw");
             let oldest =
                 raw.map(|raw| now().as_millis() - (raw.achieved_seconds * 1000.0) as Millis);
-            // A block of rollups is read whole, even if samples remain of its last part.
+            // The oldest samples in the store can be those of other series.
             let read = span(&self.task.work.needs().unwrap_or_default());
             *since = oldest.filter(|oldest| *oldest >= read.end);
         }
@@ -306,7 +308,7 @@ impl Storage for NodeStorage<'_> {
                 }
                 let name = &data.series.key.target;
                 if let Some(periods) = outages.as_ref().and_then(|all| all.get(name)) {
-                    data = lost::end_at_outages(data, periods);
+                    data = lost::end_at_outages(data, periods, found.is_of_removed);
                 }
             }
 

@@ -15,16 +15,18 @@ use peermon_promql::{self as promql, Millis};
 const EXACT_OUTAGES_SPAN_MAX: Millis = 3 * HOUR;
 
 impl NodeStorage<'_> {
-    /// Returns the time up to which a gap in the [`HEARTBEAT`] series of the member `name` shows that the member was
-    /// not running.
+    /// Returns the time up to which a gap in the [`HEARTBEAT`] series of the member that `found` describes shows that the
+    /// member was not running.
     ///
-    /// If `name` is this node, that is when it last started or woke up. If `name` is a lost member, it is when the
-    /// member was lost. For any other member the result is `None`, because heartbeats may be missing from a replica
-    /// only because they have not been copied yet.
-    fn outages_until(&self, name: &str) -> Option<Millis> {
+    /// For this node, that is when it last started or woke up. For a lost member, it is when the member was lost, and
+    /// for a removed one the present. For any other member the result is `None`, because heartbeats may be missing from
+    /// a replica only because they have not been copied yet.
+    fn outages_until(&self, found: &Found) -> Option<Millis> {
         let evaluator = &self.task.evaluator;
-        match name == evaluator.cx.host.name() {
+        let name = &found.data.series.key.target;
+        match *name == evaluator.cx.host.name() {
             true => Some(evaluator.present_since.lock().as_millis()),
+            false if found.is_of_removed => Some(self.lost.now),
             false => self.lost.since(name),
         }
     }
@@ -38,7 +40,7 @@ impl NodeStorage<'_> {
         // instead.
         let can_end =
             found.stops_with_member && !series.has_own_time && series.key.metric != "ALERTS";
-        can_end && self.outages_until(&series.key.target) > Some(*need.times.start())
+        can_end && self.outages_until(found) > Some(*need.times.start())
     }
 
     /// Returns, for each member, the periods within `need.times` in which it was not running. These are the gaps in
@@ -59,7 +61,7 @@ impl NodeStorage<'_> {
             let key = &found.data.series.key;
             // Use the series only if it has no labels, like the heartbeat that the daemon records. An administrator
             // can push series with the same metric name and additional labels, and their gaps are not outages.
-            let until = self.outages_until(&key.target);
+            let until = self.outages_until(&found);
             if let Some(until) = until.filter(|_| key.labels.is_empty()) {
                 let mut outages = lost::outages(&found.data, until);
                 outages.retain(|outage| outage.start < *need.times.end());
