@@ -19,8 +19,8 @@ pub use records::{EventFilter, EventPage, ProcessList, StoredEvent};
 pub(crate) use records::{EventSearch, nearest_list, records_of};
 pub use scan::IMPORT_MARGIN;
 pub(crate) use scan::{Group, Scan, Snapshot, Walk, as_recorded};
-pub(crate) use tiers::with_import_margin;
 pub use tiers::{TierCursor, TierQuery, TieredSeries};
+pub(crate) use tiers::{has_finer_from, with_import_margin};
 
 use peermon_model::{Selector, SeriesKey};
 use serde::{Deserialize, Serialize};

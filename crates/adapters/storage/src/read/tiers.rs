@@ -4,7 +4,7 @@ use super::scan::{Hit, IMPORT_MARGIN, as_recorded};
 use super::{PagesRead, Scan, SeriesFilter, Snapshot};
 use crate::error::{Error, Result};
 use peermon_model::{Kind, NodeId, Principal, Series, SeriesKey};
-use peermon_page_log::{ImportId, Tier};
+use peermon_page_log::{Content, ImportId, Numbers, PageInfo, Tier};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{
     Bucket, EARLIER_SAMPLES_MAX, LOOKBACK, Mode, Resampler, sort_rollups, sort_samples,
@@ -345,6 +345,30 @@ impl std::fmt::Debug for TierCursor {
     }
 }
 
+/// Returns whether finer `pages` of the same log have all that a page of `rollups` has from `start` on, although they may
+/// lack its beginning. That happens in a copy which had room only for the newer pages, and after damage.
+pub(crate) fn has_finer_from<'a>(
+    rollups: &PageInfo,
+    start: i64,
+    pages: impl Iterator<Item = &'a PageInfo>,
+) -> bool {
+    if rollups.tier() == Tier::Raw || start <= rollups.first {
+        return false;
+    }
+    let finer = Vec::from_iter(pages.filter(|page| {
+        page.tier() < rollups.tier()
+            && page.content == Content::Samples
+            && page.part == rollups.part
+            && page.numbers.overlaps(&rollups.numbers)
+    }));
+    let numbers = Numbers::from_iter(finer.iter().map(|page| &page.numbers));
+    let last_missing = rollups.numbers.without(&numbers).last();
+    // All that was recorded before a page is at most as new as its `follows`.
+    finer
+        .iter()
+        .any(|page| page.numbers.first() > last_missing && (1..start).contains(&page.follows))
+}
+
 /// Extends `times` by [`IMPORT_MARGIN`] at both ends.
 pub(crate) fn with_import_margin(times: &RangeInclusive<i64>) -> RangeInclusive<i64> {
     times.start().saturating_sub(IMPORT_MARGIN)..=times.end().saturating_add(IMPORT_MARGIN)
@@ -439,6 +463,47 @@ impl TieredSeries {
             hit.samples(times, &mut self.samples)
         } else {
             hit.buckets(times, |bucket| self.push_within(times, stored, bucket))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_page_log::Level;
+
+    const HOUR: i64 = 3_600_000;
+
+    fn page(level: Level, hours: std::ops::Range<u8>) -> PageInfo {
+        PageInfo {
+            part: "host".into(),
+            content: Content::Samples,
+            level,
+            numbers: (u128::from(hours.start)..u128::from(hours.end)).into(),
+            first: i64::from(hours.start) * HOUR,
+            last: i64::from(hours.end) * HOUR - 1,
+            created: 0,
+            rows: 1,
+            bytes: 1,
+            follows: i64::from(hours.start) * HOUR - 1,
+            list: None,
+        }
+    }
+
+    #[test]
+    fn rollups_give_way_to_samples_that_are_whole_from_the_start_of_a_read() {
+        let rollups = page(Level::Minutes, 6..12);
+        for (hours, start, expected) in [
+            (vec![9, 10, 11], 9 * HOUR, true),
+            (vec![9, 10, 11], 9 * HOUR - 1, false),
+            (vec![7, 10, 11], 10 * HOUR, true),
+            (vec![7, 10, 11], 7 * HOUR, false),
+            (vec![9, 10], 9 * HOUR, false),
+            (vec![12], 11 * HOUR, false),
+        ] {
+            let pages = Vec::from_iter(hours.iter().map(|&h| page(Level::Block, h..h + 1)));
+            let found = has_finer_from(&rollups, start, pages.iter());
+            assert_eq!(found, expected, "{hours:?} from {start}");
         }
     }
 }

@@ -5,8 +5,8 @@ use super::recorder::Recorder;
 use crate::error::{Error, Result};
 use crate::page::{Author, Cache, Page};
 use crate::read::{
-    EventFilter, EventPage, EventSearch, ExportCursor, Listing, ProcessList, RangeQuery,
-    SeriesData, Snapshot, TierCursor, nearest_list, with_import_margin,
+    EventFilter, EventPage, EventSearch, ExportCursor, IMPORT_MARGIN, Listing, ProcessList,
+    RangeQuery, SeriesData, Snapshot, TierCursor, has_finer_from, nearest_list, with_import_margin,
 };
 use peermon_api::archive::ReadLog;
 use peermon_model::{NodeId, Series, Timestamp};
@@ -260,6 +260,13 @@ impl<'s> Reader<'s> {
                 Some(_) => info.overlaps(&with_import_margin(times)),
                 None => info.overlaps(times) && !(is_own && is_in_head(info)),
             };
+            let is_replaced = |info: &PageInfo| {
+                let pages = log.pages.pages().map(Page::info);
+                let margin = info.import().map_or(0, |_| IMPORT_MARGIN);
+                !is_enough(info)
+                    && has_finer_from(info, times.start().saturating_sub(margin), pages)
+            };
+            let is_wanted = |info: &PageInfo| is_wanted(info) && !is_replaced(info);
             let has_head = is_own && head.lock().first <= *times.end();
             Snapshot {
                 name: self.name_of(*author, log).into(),

@@ -18,7 +18,7 @@ pub(crate) fn to_stored(data: TieredSeries, labels: LabelSet) -> StoredSeries {
 }
 
 /// Merges two copies of one recording. Keeps all of `data`, and takes from `copy` only what `data` does not cover, so
-/// that no sample counts twice.
+/// that no sample counts twice. A rollup gives way to its samples, if `copy` still has those.
 pub(crate) fn merge(data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
     // Return early if both copies have the same rollups and sample times, as two holders' copies usually do.
     if data.rollups == copy.rollups
@@ -30,6 +30,7 @@ pub(crate) fn merge(data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
     {
         return data;
     }
+    let data = with_samples_of(data, copy);
     let mut buckets: Vec<_> = data.buckets().collect();
     let is_missing = |(_, bucket): &(Millis, Bucket)| {
         let next = buckets.partition_point(|(_, known)| known.time < bucket.first_time);
@@ -43,6 +44,29 @@ pub(crate) fn merge(data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
     }
     buckets.extend(missing);
     unite(data.series, buckets, copy.buckets(), None)
+}
+
+/// Replaces each rollup of `data` by its samples, if `copy` has all of them.
+fn with_samples_of(mut data: TieredSeries, copy: &TieredSeries) -> TieredSeries {
+    let rollups = std::mem::take(&mut data.rollups);
+    if rollups.is_empty() {
+        return data;
+    }
+    let later = std::mem::take(&mut data.samples);
+    for (width, bucket) in rollups {
+        let first = copy
+            .samples
+            .partition_point(|one| one.0 < bucket.first_time);
+        let rest = &copy.samples[first..];
+        let samples = &rest[..rest.partition_point(|one| one.0 <= bucket.time)];
+        if width > 0 && samples.len() as u64 == bucket.count {
+            data.samples.extend(samples);
+        } else {
+            data.push(width, bucket);
+        }
+    }
+    data.samples.extend(later);
+    data
 }
 
 /// Returns the width of the rollups in which to send data to another node: `resolution` rounded down to whole hours,
@@ -154,6 +178,13 @@ mod tests {
             let merged = merge(data, &copy);
             assert_eq!(merged.buckets().map(|(_, b)| b.count).sum::<u64>(), 180);
         }
+    }
+
+    #[test]
+    fn samples_of_one_copy_replace_the_rollups_of_another() {
+        let merged = merge(summarise(ones(0..180), MINUTE), &ones(30..180));
+        assert_eq!(merged.rollups, summarise(ones(0..60), MINUTE).rollups);
+        assert_eq!(merged.samples, ones(60..180).samples);
     }
 
     #[test]
