@@ -4,7 +4,8 @@ use super::{
     Assignments, Progress, ReadTiers, TestResult, ago, one_sample, publish, query, register,
     serve_empty_catalogue, statement, values, wait_for_copy,
 };
-use peermon_api::{Caller, Error, Role, Stream};
+use peermon_api::query::{LabelListing, ListLabels};
+use peermon_api::{Call, Caller, Error, Role, Route, Stream};
 use peermon_history::FEATURE;
 use peermon_history::api::SqlQuery;
 use peermon_model::Principal;
@@ -163,5 +164,60 @@ async fn memory_limit_falls_on_the_caller_that_reached_it() -> TestResult {
 
     assert_eq!(values(&cx.call(&query("app.x")).await?).len(), 30_000);
     assert_eq!(cx.call(&sum).await?.rows, [[json!(30_000.0)]]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn list_of_labels_is_cut_only_at_a_limit_that_the_caller_has_set() -> TestResult {
+    const ENTRIES_MAX: u32 = 50_000;
+
+    /// Stands for the request with which a listing reads one store.
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct ListNode {
+        label: String,
+    }
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    enum Entry {
+        Text(String),
+    }
+
+    impl Call for ListNode {
+        type Response = Vec<(Entry, Option<()>)>;
+        const ROUTE: Route = Route::peer_binary("history/labels");
+    }
+
+    async fn list((): (), _: NodeId, request: ListNode) -> Result<Vec<(Entry, Option<()>)>, Error> {
+        let count = ENTRIES_MAX + u32::from(request.label == "too_many");
+        let entry = |number| (Entry::Text(format!("{number:05}")), None);
+        Ok((0..count).map(entry).collect())
+    }
+
+    fn start(cx: &Context) {
+        if cx.host.name() == "n0" {
+            (FEATURE.start)(cx);
+        }
+    }
+
+    let cluster = Cluster::new(2, &[Feature { start, ..FEATURE }]);
+    cluster.node(1).router.peer_call(&(), list);
+    let cx = cluster.node(0);
+    let request = |label: &str, limit| ListLabels {
+        list: LabelListing::Values,
+        label: label.into(),
+        limit,
+        ..ListLabels::default()
+    };
+
+    for limit in [None, Some(0), Some(ENTRIES_MAX + 1)] {
+        let result = cx.call(&request("too_many", limit)).await.map(drop);
+        let is_refused = matches!(&result, Err(Error::BadRequest(text)) if text.contains("50000"));
+        assert!(is_refused, "{limit:?}: {result:?}");
+    }
+    for (label, limit, warnings) in [("enough", None, 0), ("too_many", Some(ENTRIES_MAX), 1)] {
+        let found = cx.call(&request(label, limit)).await?;
+        assert_eq!(found.values.len(), ENTRIES_MAX as usize);
+        assert_eq!(found.warnings.len(), warnings, "{:?}", found.warnings);
+    }
     Ok(())
 }
