@@ -42,6 +42,8 @@ pub use peermon_alert_rules::evaluation::buffer::Window;
 pub use peermon_alert_rules::evaluation::context::Placement;
 pub use peermon_alert_rules::evaluation::gap::Gap;
 pub use peermon_alert_rules::evaluation::observation::{Element, Observation, Outcome};
+pub use peermon_alert_rules::evaluation::ranges::PastResults;
+pub use peermon_alert_rules::query::earlier::EarlierResults;
 pub use peermon_alert_rules::query::episode_id::StartId;
 pub use peermon_alert_rules::query::gap_search::Inputs;
 pub use peermon_alert_rules::query::{EvaluateRule, Purpose, RuleResult, Steps};

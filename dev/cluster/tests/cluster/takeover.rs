@@ -95,6 +95,35 @@ fn windows_that_exceed_a_small_buffer_stay_whole_through_a_failure() {
     });
 }
 
+#[test]
+#[ignore = "release/simulation: evaluates rules each second"]
+fn long_timers_see_a_single_scrape_from_long_before_a_failure() {
+    const TARGETS: usize = 6;
+    run(3, async |sim| {
+        // Each event lasts for a moment after one scrape: the third after about 30 s, or the eighth after about 105 s.
+        let at = |count| format!("(scrapes == {count} and time() - timestamp(scrapes) < 1.5)");
+        sim.apply(json!({"rules": {
+            "kept": {"when": at(3), "keep_firing_for": "4h", "interval": 1},
+            "broken": {"when": format!("scrapes unless {}", at(8)), "for": "9m", "interval": 1},
+        }}))
+        .await;
+        add_targets(&sim, TARGETS).await;
+        let count = |rule: &str| {
+            let firing = sim.told_firing().into_iter();
+            firing.filter(|key| key.starts_with(rule)).count()
+        };
+
+        pass(420).await;
+        assert_eq!([count("kept"), count("broken")], [TARGETS, 0]);
+        sim.crash(OWNER);
+        pass(200).await;
+        assert_eq!([count("kept"), count("broken")], [TARGETS, 0]);
+        pass(70).await;
+        assert_eq!([count("kept"), count("broken")], [TARGETS, TARGETS]);
+        assert!(sim.notices().all(|notice| notice.is_firing()));
+    });
+}
+
 async fn add_targets(sim: &Sim, count: usize) {
     let targets = Vec::from_iter((1..=count).map(|port| format!("10.0.1.1:{port}")));
     let job = json!({

@@ -17,7 +17,6 @@ use peermon_alert_rules::query::episode_id::EpisodeId;
 use peermon_alert_rules::query::{EvaluateRule, Purpose, RuleResult, Steps};
 use peermon_alert_rules::scheduling::active::Round;
 use peermon_alert_rules::tracking::describe::Cause;
-use peermon_alert_rules::tracking::tracker::Tracker;
 use peermon_model::names::NO_INSTANCE;
 use peermon_model::{Instant, LabelSet, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -202,10 +201,14 @@ impl Orphans {
 
 fn request(round: &Round<'_>, rule: &Arc<CompiledRule>, time: Timestamp) -> EvaluateRule {
     let keep = Some(rule.rule().keep_firing_for.get()).filter(|keep| !keep.is_zero());
+    let (earlier, past) = keep.map_or((None, None), |keep| {
+        Steps::of_replay(rule, time - keep - 2 * rule.interval(), time..time)
+    });
     EvaluateRule {
         reach: round.dependence(rule).reach + keep.unwrap_or_default(),
         reads_records: round.dependence(rule).reads_records(),
-        past: keep.and_then(|keep| Steps::between(rule, time - keep - 2 * rule.interval(), time)),
+        past,
+        earlier,
         purpose: Purpose::Orphans,
         has_unpolled: !round.placement.unpolled.is_empty(),
         ..EvaluateRule::present(rule, BTreeSet::new(), time)
@@ -219,7 +222,7 @@ fn still_firing(
     request: &EvaluateRule,
     result: &RuleResult,
 ) -> BTreeSet<String> {
-    let mut tracker = Tracker::default();
+    let mut tracker = result.resume_firing(eval);
     let past = result.past_at(eval.rule, request.past.into_iter().flat_map(Steps::times));
     for (index, mut observation) in past.chain([result.present.clone()]).enumerate() {
         observation
@@ -229,7 +232,7 @@ fn still_firing(
             .for_each(|element| element.was_firing = true);
         observation
             .elements_mut()
-            .for_each(|element| element.was_firing |= index == 0);
+            .for_each(|element| element.was_firing |= index == 0 && result.earlier.is_none());
         observation.gaps.clear();
         tracker.apply(eval, &observation);
     }

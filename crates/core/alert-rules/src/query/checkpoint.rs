@@ -5,12 +5,14 @@
 //! samples, so it remains readable after its node has failed.
 
 use super::RuleResult;
+use super::earlier::{EarlierResults, Evidence, StepSet};
 use crate::evaluation::context::EvalContext;
 use crate::evaluation::gap::Gap;
 use crate::evaluation::observation::{Element, Observation};
 use crate::evaluation::ranges::RangeSeries;
 use crate::tracking::describe::{self, Occurrence};
 use crate::tracking::recording::ALERT_STATE;
+use crate::tracking::tracker::Tracker;
 use peermon_model::names::NAME_LABEL;
 use peermon_model::{LabelSet, Timestamp};
 use peermon_promql::Missing;
@@ -19,6 +21,7 @@ use std::time::Duration;
 
 /// The recorded states of one rule's alerts.
 pub(crate) struct Checkpoint<'a> {
+    result: &'a RuleResult,
     /// The `ALERTS` series, by the labels of their alert.
     recorded: BTreeMap<LabelSet, Vec<&'a RangeSeries>>,
     /// A cache of lookups in `recorded`, by [`describe::identity`].
@@ -44,8 +47,7 @@ impl<'a> Checkpoint<'a> {
     ) -> Checkpoint<'a> {
         let mut recorded = BTreeMap::<_, Vec<_>>::new();
         for series in &result.past_alerts {
-            let mut labels = series.labels.clone();
-            labels.retain(|name, _| name != NAME_LABEL && name != ALERT_STATE);
+            let labels = without_state(&series.labels);
             recorded.entry(labels).or_default().push(series);
         }
         // If missing series can make the rule match, as with `absent(x)`, a past match may only mean that history is
@@ -56,6 +58,7 @@ impl<'a> Checkpoint<'a> {
             false => changed,
         };
         Checkpoint {
+            result,
             recorded,
             found: BTreeMap::new(),
             step,
@@ -66,27 +69,88 @@ impl<'a> Checkpoint<'a> {
         }
     }
 
+    /// Gives an empty `tracker` the alerts that exist after [`RuleResult::earlier`]. The same matches count as in
+    /// [`Checkpoint::apply`], and the same alerts remain as by [`Checkpoint::allows`]. `prepare` completes their series.
+    pub(crate) fn resume(
+        &mut self,
+        eval: &EvalContext<'_>,
+        tracker: &mut Tracker,
+        prepare: impl FnOnce(&mut Observation),
+    ) {
+        let result = self.result;
+        let Some(earlier) = &result.earlier else {
+            return;
+        };
+        let mut recorded = BTreeMap::<_, [StepSet; 2]>::new();
+        for (labels, steps) in earlier.alerts() {
+            let [any, firing] = recorded.entry(without_state(labels)).or_default();
+            any.extend(steps.iter().cloned());
+            if is_firing(labels) {
+                firing.extend(steps.iter().cloned());
+            }
+        }
+
+        let mut series = earlier.all_series();
+        result.expanded.attach(&mut series);
+        prepare(&mut series);
+        earlier.resume(eval, tracker, series, |labels, element| {
+            // `allows` needs to have seen the alert, even if no later step has its series.
+            self.find(eval, element);
+            let states = recorded.get(&alert_labels(eval, labels, element));
+            let states = states.cloned().unwrap_or_default();
+            self.evidence(eval, earlier, labels, element, states)
+        });
+    }
+
+    /// `any` has the earlier steps at which `ALERTS` has the alert, and `firing` those at which it was not pending.
+    fn evidence(
+        &self,
+        eval: &EvalContext<'_>,
+        earlier: &EarlierResults,
+        labels: &LabelSet,
+        element: &Element,
+        [any, firing]: [StepSet; 2],
+    ) -> Evidence {
+        let recorded_or_from = |time: Timestamp, is_doubtful: bool| {
+            // `ALERTS` is written just after the evaluation.
+            let recorded = any.iter().map(|one| one.start.saturating_sub(1)..one.end);
+            let mut steps = StepSet::from_iter(recorded);
+            if !is_doubtful {
+                steps.extend(earlier.steps_from(time));
+            }
+            steps
+        };
+        // Only the last value is known. If labels depend on it, an earlier match may have been for another alert.
+        let has_computed_labels = describe::series_of(labels) != *labels;
+        let counted = match self.may_be_due_to_gap(eval, element) {
+            true => any.clone(),
+            false => recorded_or_from(
+                self.trusted_from,
+                has_computed_labels || self.lacks_past(&element.labels),
+            ),
+        };
+        Evidence {
+            counted,
+            possible: recorded_or_from(self.changed, self.lacks_past(labels)),
+            firing,
+        }
+    }
+
     /// Sets `was_firing` on each element of `observation` that `ALERTS` shows as firing at the observation's time.
     /// Removes each match that is from before `trusted_from` or may be due to a gap, unless `ALERTS` shows its alert.
     pub(crate) fn apply(&mut self, eval: &EvalContext<'_>, observation: &mut Observation) {
         let time = observation.time;
         for element in observation.elements_mut() {
-            element.was_firing = self.find(eval, element).iter().any(|series| {
-                has(series, time)
-                    && series
-                        .labels
-                        .get(ALERT_STATE)
-                        .is_some_and(|state| state == "firing")
-            });
+            let mut states = self.find(eval, element).iter();
+            element.was_firing =
+                states.any(|series| has(series, time) && is_firing(&series.labels));
         }
         let (step, now) = (self.step, self.now);
         observation.when.matches.retain(|element| {
             // If a gap alone could cause this match, keep it only if `ALERTS` has the alert at exactly this step.
             // `is_recorded` also accepts the following step. Since a gap causes a match at every step, that would start
             // the alert one step early.
-            let is_explained =
-                |gap: &Gap| gap.affects(&element.labels) && gap.can_explain(eval.rule);
-            if self.gaps.iter().any(is_explained) {
+            if self.may_be_due_to_gap(eval, element) {
                 return self
                     .find(eval, element)
                     .iter()
@@ -108,6 +172,11 @@ impl<'a> Checkpoint<'a> {
                 .is_some_and(|states| is_recorded(states, time, self.step, self.now))
     }
 
+    fn may_be_due_to_gap(&self, eval: &EvalContext<'_>, element: &Element) -> bool {
+        let mut gaps = self.gaps.iter();
+        gaps.any(|gap| gap.affects(&element.labels) && gap.can_explain(eval.rule))
+    }
+
     fn lacks_past(&self, labels: &LabelSet) -> bool {
         self.gaps
             .iter()
@@ -121,22 +190,33 @@ impl<'a> Checkpoint<'a> {
         self.found
             .entry(describe::identity(eval, element))
             .or_insert_with_key(|labels| {
-                let mut alert = describe::alert(
-                    eval,
-                    Occurrence {
-                        labels,
-                        element,
-                        trend: Vec::new(),
-                        is_withheld: false,
-                    },
-                );
-                alert.labels.remove(NAME_LABEL);
-                self.recorded
-                    .get(&LabelSet::from(&alert.labels))
-                    .cloned()
-                    .unwrap_or_default()
+                let states = self.recorded.get(&alert_labels(eval, labels, element));
+                states.cloned().unwrap_or_default()
             })
     }
+}
+
+/// Returns the labels of the alert with the identity `labels`, as [`without_state`] gives them for its `ALERTS` series.
+fn alert_labels(eval: &EvalContext<'_>, labels: &LabelSet, element: &Element) -> LabelSet {
+    let occurrence = Occurrence {
+        labels,
+        element,
+        trend: Vec::new(),
+        is_withheld: false,
+    };
+    let mut alert = describe::alert(eval, occurrence);
+    alert.labels.remove(NAME_LABEL);
+    LabelSet::from(&alert.labels)
+}
+
+fn without_state(recorded: &LabelSet) -> LabelSet {
+    let mut labels = recorded.clone();
+    labels.retain(|name, _| name != NAME_LABEL && name != ALERT_STATE);
+    labels
+}
+
+fn is_firing(recorded: &LabelSet) -> bool {
+    recorded.get(ALERT_STATE) == Some("firing")
 }
 
 /// Returns whether any of `states`, the pending and firing `ALERTS` series of one alert, has a point at `time` or at

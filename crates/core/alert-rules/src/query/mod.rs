@@ -1,6 +1,7 @@
 //! The evaluation of a rule by queries over the cluster's history.
 
 pub(crate) mod checkpoint;
+pub mod earlier;
 pub mod episode_id;
 pub mod gap_search;
 
@@ -12,17 +13,22 @@ use crate::evaluation::gap::{Gap, HOLD_MAX};
 use crate::evaluation::observation::{Element, Observation};
 use crate::evaluation::ranges::{PastResults, RangeSeries, observations};
 use crate::tracking::expansion::Expanded;
+use crate::tracking::tracker::Tracker;
+use earlier::{EarlierResults, Evidence};
 use episode_id::EpisodeId;
 use gap_search::Inputs;
 use peermon_api::history::HistoryGap;
 use peermon_model::{Snapshot, Timestamp};
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The maximum number of evaluations in one replay. If the replayed period has more ticks than this, the replay's step
-/// is a multiple of the rule's interval.
+/// The number of past evaluations that a tracker is given one at a time. A replay has the others in
+/// [`EvaluateRule::earlier`].
 const STEPS_MAX: u32 = 240;
+/// The most earlier steps, which is 34 days at an interval of 15 s. Beyond that, their step is a multiple of the interval.
+const EARLIER_STEPS_MAX: u32 = 200_000;
 
 /// A request to evaluate a rule by queries, because the rule needs other nodes' series or past samples.
 #[derive(Clone, Debug)]
@@ -35,6 +41,8 @@ pub struct EvaluateRule {
     pub time: Timestamp,
     /// The times before `time` for which to evaluate the rule as well, for a replay or to make up for missed ticks.
     pub past: Option<Steps>,
+    /// The steps before `past`, if the rule's timers span too many for that. The caller reads them a part at a time.
+    pub earlier: Option<Steps>,
     /// In a takeover, the final part of `past`, in which a match could have left an alert that is still open. If the
     /// rule matches nothing of an instance at these steps or at `time`, the caller need not read all of `past` for it.
     pub recent: Option<Steps>,
@@ -93,6 +101,8 @@ pub struct RuleResult {
     pub past: PastResults,
     /// In a takeover, the rule's `ALERTS` series at the steps of [`EvaluateRule::past`].
     pub past_alerts: Vec<RangeSeries>,
+    /// The results at [`EvaluateRule::earlier`], and in a takeover the `ALERTS` series.
+    pub earlier: Option<EarlierResults>,
     /// In a takeover, the series that the previous evaluator had written for the rule at [`EvaluateRule::taken`].
     pub previous: Vec<Element>,
     /// The names of the nodes that did not answer the query for `present`.
@@ -139,6 +149,7 @@ impl EvaluateRule {
             instances: (rule.scope() == Scope::Local).then_some(instances),
             time: time.whole_millis(),
             past: None,
+            earlier: None,
             recent: None,
             is_active: true,
             is_takeover: false,
@@ -167,11 +178,7 @@ impl EvaluateRule {
             past: Some(steps),
             is_active: false,
             purpose,
-            ..EvaluateRule::present(
-                rule,
-                instances,
-                steps.start + steps.step * (steps.count - 1),
-            )
+            ..EvaluateRule::present(rule, instances, steps.time(steps.count - 1))
         }
     }
 
@@ -188,7 +195,15 @@ impl EvaluateRule {
         // An alert with a `clear` condition can keep firing long after `when` has stopped matching.
         let may_outlast =
             self.rule.clear().is_some() && (self.is_active || !result.past_alerts.is_empty());
-        has_results || may_outlast || !result.previous.is_empty()
+        has_results || may_outlast || !result.previous.is_empty() || self.may_have_earlier_alerts()
+    }
+
+    /// Returns whether an instance can have an alert because of [`EvaluateRule::earlier`] alone.
+    pub fn may_have_earlier_alerts(&self) -> bool {
+        let keep = self.rule.rule().keep_firing_for.get();
+        let outlasts_past = |past: Steps| keep + 2 * past.step >= self.time.since(past.start);
+        self.earlier.is_some()
+            && (self.rule.clear().is_some() || self.past.is_none_or(outlasts_past))
     }
 
     /// Returns the times at which the caller must read [`Inputs`] to find the gaps in `result`. Returns `None` if no
@@ -242,6 +257,22 @@ impl RuleResult {
         })
     }
 
+    /// Returns a tracker with the alerts that remain after [`RuleResult::earlier`], if each was firing from the start.
+    pub fn resume_firing(&self, eval: &EvalContext<'_>) -> Tracker {
+        let mut tracker = Tracker::default();
+        if let Some(earlier) = &self.earlier {
+            let mut series = earlier.all_series();
+            self.expanded.attach(&mut series);
+            let always = || earlier.steps_from(Timestamp(0));
+            earlier.resume(eval, &mut tracker, series, |_, _| Evidence {
+                counted: always(),
+                possible: always(),
+                firing: always(),
+            });
+        }
+        tracker
+    }
+
     /// Fills in the time, the template texts and the gaps of [`RuleResult::present`].
     pub fn complete(&mut self, eval: &EvalContext<'_>, request: &EvaluateRule) {
         self.present.time = request.time;
@@ -259,9 +290,30 @@ impl Steps {
     /// Returns the ticks of `rule` strictly between `after` and `before`, or `None` if there are none. If there would
     /// be over `STEPS_MAX` ticks, the step is a multiple of the rule's interval.
     pub fn between(rule: &CompiledRule, after: Timestamp, before: Timestamp) -> Option<Steps> {
-        let after = after.max(Timestamp(0));
+        Steps::at_most(STEPS_MAX, rule, after..before)
+    }
+
+    /// Returns the ticks of `rule` after `after` and before the end of `last`, for [`EvaluateRule::earlier`] and for
+    /// [`EvaluateRule::past`]. The latter has at least those within `last`.
+    pub fn of_replay(
+        rule: &CompiledRule,
+        after: Timestamp,
+        last: Range<Timestamp>,
+    ) -> (Option<Steps>, Option<Steps>) {
+        let boundary = last.start.min(last.end - rule.interval() * STEPS_MAX);
+        let boundary = round_down(boundary, rule.interval());
+        let earlier = after..boundary + Duration::from_millis(1);
+        (
+            Steps::at_most(EARLIER_STEPS_MAX, rule, earlier),
+            Steps::at_most(u32::MAX, rule, after.max(boundary)..last.end),
+        )
+    }
+
+    /// Returns the ticks strictly within `period`, or so many apart that there are at most `count_max`.
+    fn at_most(count_max: u32, rule: &CompiledRule, period: Range<Timestamp>) -> Option<Steps> {
+        let (after, before) = (period.start.max(Timestamp(0)), period.end);
         let step = rule.interval()
-            * (before.since(after).div_duration_f64(rule.interval()) as u32 / STEPS_MAX + 1);
+            * (before.since(after).div_duration_f64(rule.interval()) as u32 / count_max + 1);
         let start = round_down(after, step) + step;
         let count = before.since(start).div_duration_f64(step).ceil() as u32;
         (count > 0).then_some(Steps { start, step, count })
@@ -280,7 +332,28 @@ impl Steps {
 
     /// Returns the time of each step, in ascending order.
     pub fn times(self) -> impl Iterator<Item = Timestamp> {
-        (0..self.count).map(move |index| self.start + self.step * index)
+        (0..self.count).map(move |index| self.time(index))
+    }
+
+    /// Returns the steps with these `indices`, of which there must be one.
+    #[must_use]
+    pub fn part(self, indices: Range<u32>) -> Steps {
+        Steps {
+            start: self.time(indices.start),
+            step: self.step,
+            count: indices.end - indices.start,
+        }
+    }
+
+    fn time(self, index: u32) -> Timestamp {
+        self.start + self.step * index
+    }
+
+    /// Returns the index of the first step at or after `time`, or the count if there is none.
+    fn index_from(self, time: Timestamp) -> u32 {
+        let elapsed = time.since(self.start).as_micros();
+        let index = elapsed.div_ceil(self.step.as_micros());
+        index.min(self.count.into()) as u32
     }
 }
 

@@ -445,13 +445,10 @@ fn request(
 ) -> EvaluateRule {
     let all = || due.iter().map(|(_, progress)| progress);
     let instances = due.iter().map(|(group, _)| group.instance.clone());
-    let steps = |earlier: Duration| {
-        Steps::between(rule, period.start - earlier, period.end).filter(|_| !rule.is_recording())
-    };
     let mut request = EvaluateRule {
         is_takeover,
         is_from_store: all().any(|progress| progress.is_from_store()),
-        past: steps(Duration::ZERO),
+        past: Steps::between(rule, period.start, period.end).filter(|_| !rule.is_recording()),
         has_unpolled: !eval.placement.unpolled.is_empty(),
         ..EvaluateRule::present(rule, instances.collect(), period.end)
     };
@@ -464,15 +461,19 @@ fn request(
     // To restore a timer such as `for`, replay its duration plus two intervals, so that the replay includes the
     // evaluation that started the timer. The margin matters without timers too: if the previous poller's last sample
     // raised an alert, the replay finds that start, so the alert is not mistaken for a new episode.
-    let with_margin = |timer: Duration| steps(timer.saturating_add(2 * rule.interval()));
+    let start = period.start - 2 * rule.interval();
+    let with_margin = |timer: Duration| match rule.is_recording() {
+        true => (None, None),
+        false => Steps::of_replay(rule, start - timer, start..period.end),
+    };
     let keep = rule.rule().keep_firing_for.get();
     request.recent = if keep.is_zero() {
         request.past
     } else {
-        with_margin(keep)
+        with_margin(keep).1
     };
     if rule.memory().is_some() || all().any(|progress| progress.by_query() && progress.can_move) {
-        request.past = with_margin(rule.memory().unwrap_or_default());
+        (request.earlier, request.past) = with_margin(rule.memory().unwrap_or_default());
     }
     let waiting = all().filter(|progress| progress.is_waiting());
     request.taken = waiting

@@ -10,6 +10,7 @@ use crate::evaluation::context::EvalContext;
 use crate::evaluation::gap::{Gap, GapCause, LOOKBACK};
 use crate::evaluation::observation::{Element, Observation};
 use crate::query::checkpoint::Checkpoint;
+use crate::query::earlier::EarlierResults;
 use crate::query::{EvaluateRule, RuleResult, Steps};
 use crate::scheduling::groups::{TakeoverTurn, Turn};
 use crate::scheduling::output::RuleOutput;
@@ -228,7 +229,9 @@ impl ActiveRule {
                 series.points.last()?.1,
             ))
         });
-        let mut results = result.present.when.matches.iter().cloned().chain(past);
+        let earlier = result.earlier.iter().flat_map(EarlierResults::matches);
+        let present = result.present.when.matches.iter().cloned();
+        let mut results = present.chain(past).chain(earlier.cloned());
         Expansion::new(
             &round.eval_context(&self.rule),
             &self.rule,
@@ -543,6 +546,7 @@ impl ActiveRule {
         let mut checkpoint = Checkpoint::new(&eval, result, steps.step, changed);
 
         let mut tracker = self.tracker.for_replay();
+        checkpoint.resume(&eval, &mut tracker, |series| self.mark_foreign(series));
         for mut observation in
             result.past_at(eval.rule, steps.times().take_while(|time| *time <= end))
         {

@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 const COMPARISONS_MAX: usize = 200_000;
 
 /// The series of one result, by the labels that identify an alert.
-pub(super) struct Lookup<'a> {
+pub(crate) struct Lookup<'a> {
     elements: BTreeMap<LabelSet, &'a Element>,
     comparisons_left: Cell<usize>,
 }
 
 impl<'a> Lookup<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         elements: impl Iterator<Item = &'a Element>,
         identify: impl Fn(&Element) -> LabelSet,
     ) -> Self {
@@ -38,7 +38,7 @@ impl<'a> Lookup<'a> {
 
     /// Finds the series with exactly `labels`, or else with a subset or superset of them. An alert's labels can differ
     /// from those of its operand: `a > on (job) b` drops labels of `a`, and `group_left` can add labels.
-    pub(super) fn related(&self, labels: &LabelSet) -> Option<&LabelSet> {
+    pub(crate) fn related(&self, labels: &LabelSet) -> Option<&LabelSet> {
         if let Some((same, _)) = self.elements.get_key_value(labels) {
             return Some(same);
         }

@@ -1,7 +1,7 @@
 //! The alerts of one rule, and how the results of its queries change them.
 
 mod admission;
-mod lookup;
+pub(crate) mod lookup;
 mod trends;
 mod verdict;
 
@@ -336,6 +336,28 @@ impl Tracker {
             memory.set(bytes);
         }
         changes
+    }
+
+    /// Starts a replay with the alerts whose series are the matches of `observation`. `states` has the state of each at
+    /// that time, and its reading.
+    pub(crate) fn resume(
+        &mut self,
+        eval: &EvalContext<'_>,
+        observation: &Observation,
+        states: &BTreeMap<LabelSet, (Lifecycle, Reading)>,
+    ) {
+        let results = Results::new(eval, observation);
+        let mut changes = Vec::new();
+        self.admit(eval, &results, &mut changes);
+        self.update_all(eval, observation.time, &mut changes, |labels, tracked| {
+            let (lifecycle, reading) = states.get(labels)?;
+            let verdict = tracked.judge(eval, labels, &results)?;
+            tracked.lifecycle = lifecycle.clone();
+            Some(Verdict {
+                reading: *reading,
+                ..verdict
+            })
+        });
     }
 
     /// Repeats each alert's last verdict at the current wall-clock time, so that `for` and `keep_firing_for` can expire

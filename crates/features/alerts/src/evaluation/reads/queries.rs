@@ -5,8 +5,8 @@ use super::shared::Shared;
 use crate::evaluation::metrics::rule_metric;
 use peermon_alert::preview::{RangeSeries, Ranges};
 use peermon_alert::{
-    CompiledRule, Condition, Element, EvaluateRule, Inputs, Outcome, Purpose, RuleResult,
-    SHORT_READ_MAX, Scope, Steps,
+    CompiledRule, Condition, EarlierResults, Element, EvaluateRule, Inputs, Outcome, PastResults,
+    Purpose, RuleResult, SHORT_READ_MAX, Scope, Steps,
 };
 use peermon_api::Error;
 use peermon_api::history::HistoryGap;
@@ -16,6 +16,7 @@ use peermon_model::{InstanceAndJob, LabelSet, MatchOperator, Selector, Timestamp
 use peermon_promql::{Grid, LOOKBACK, Millis, Query};
 use peermon_runtime::{Context, is_live, now};
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The time for one query over short windows, in seconds. A longer one gets all that the read path allows.
@@ -24,6 +25,13 @@ const QUERY_TIMEOUT: f64 = 20.0;
 const LONG_QUERY_INSTANCES_MAX: usize = 50;
 /// The series of one result: ten for each node of the largest cluster.
 const SERIES_MAX: usize = 20_000;
+/// The points of one result, which take 80 MB.
+const POINTS_MAX: usize = 5_000_000;
+/// The steps of one query about the earlier part of a replay, and the points that it should return.
+const EARLIER_STEPS: RangeInclusive<usize> = 240..=2400;
+const EARLIER_POINTS: usize = 500_000;
+/// The memory of the earlier results: a million changes, or some 30,000 series.
+const EARLIER_BYTES_MAX: usize = 24 << 20;
 /// How far back the search for gaps goes in the minute after a node has failed.
 const SEARCH_SPAN: Millis = 3 * Inputs::STEP.as_millis() as Millis;
 
@@ -153,7 +161,8 @@ impl<'a> Queries<'a> {
         if !needs_replay(self.request, result) {
             return;
         }
-        if let Some(instances) = self.instances.as_mut().filter(|_| rule.clear().is_none()) {
+        let needs_all = rule.clear().is_some() || self.request.may_have_earlier_alerts();
+        if let Some(instances) = self.instances.as_mut().filter(|_| !needs_all) {
             let elements = result.present.when.matches.iter().chain(&result.previous);
             let present = elements.map(|element| element.labels.get(INSTANCE));
             let recent = result
@@ -176,7 +185,7 @@ impl<'a> Queries<'a> {
             if rule.memory().is_some() && rule.clear().is_none() {
                 result.past_alerts = self.written(self.request.past).await?;
             }
-            Ok(())
+            self.read_earlier(result).await
         };
         let read = read.await;
         self.note_past(read, result);
@@ -193,7 +202,8 @@ impl<'a> Queries<'a> {
             ..
         } = self.request;
         if !is_takeover {
-            return self.read_past(result).await;
+            self.read_past(result).await?;
+            return self.read_earlier(result).await;
         }
         let taken = Steps {
             start: *taken,
@@ -211,16 +221,60 @@ impl<'a> Queries<'a> {
     }
 
     async fn read_past(&mut self, result: &mut RuleResult) -> Result<(), Error> {
-        let EvaluateRule { rule, past, .. } = self.request;
-        if past.is_none() {
-            return Ok(());
-        }
-        let needs_operand = rule.clear().is_some() || self.request.purpose == Purpose::Review;
-        result.past.when = self.condition(rule.when(), *past, needs_operand).await?;
-        if let Some(clear) = rule.clear() {
-            result.past.clear = self.condition(clear, *past, false).await?;
+        if let Some(steps) = self.request.past {
+            result.past = self.results_at(steps).await?;
         }
         Ok(())
+    }
+
+    /// Reads [`EvaluateRule::earlier`], in parts whose length depends on the number of series in the last one.
+    async fn read_earlier(&mut self, result: &mut RuleResult) -> Result<(), Error> {
+        let Some(steps) = self.request.earlier else {
+            return Ok(());
+        };
+        let shortest = *EARLIER_STEPS.start() as u32;
+        let mut earlier = EarlierResults::new(steps);
+        let mut length = part_length(&result.past, &result.past_alerts);
+        let mut start = 0;
+        while start < steps.count {
+            let part = steps.part(start..steps.count.min(start + length));
+            let read = async {
+                let results = self.results_at(part).await?;
+                match self.request.is_takeover {
+                    true => Ok((results, self.written(Some(part)).await?)),
+                    false => Ok((results, Vec::new())),
+                }
+            };
+            match read.await {
+                Ok((results, alerts)) => {
+                    length = part_length(&results, &alerts);
+                    earlier.add(results, alerts);
+                    start += part.count;
+                }
+                Err(Error::TooMany(_)) if part.count > shortest => length = shortest,
+                Err(error) => return Err(error),
+            }
+            if earlier.memory_bytes() > EARLIER_BYTES_MAX {
+                return Err(Error::TooMany(
+                    "the results within the rule's timers do not fit in memory".into(),
+                ));
+            }
+        }
+        result.earlier = Some(earlier);
+        Ok(())
+    }
+
+    async fn results_at(&mut self, steps: Steps) -> Result<PastResults, Error> {
+        let rule = &self.request.rule;
+        let steps = Some(steps);
+        let needs_operand = rule.clear().is_some() || self.request.purpose == Purpose::Review;
+        Ok(PastResults {
+            when: self.condition(rule.when(), steps, needs_operand).await?,
+            clear: match rule.clear() {
+                Some(clear) => self.condition(clear, steps, false).await?,
+                None => Ranges::default(),
+            },
+        })
     }
 
     /// Notes in `result` whether a `read` of the past has failed, or has lacked a node that may still answer.
@@ -429,6 +483,12 @@ impl<'a> Queries<'a> {
                     "the query returns more than {SERIES_MAX} series; aggregate them"
                 )));
             }
+            let points = answer.series.iter().map(|series| series.points.len());
+            if points.sum::<usize>() > POINTS_MAX {
+                return Err(Error::TooMany(format!(
+                    "the query returns more than {POINTS_MAX} points; aggregate its series"
+                )));
+            }
         }
         Ok(answer)
     }
@@ -445,6 +505,14 @@ impl<'a> Queries<'a> {
         };
         grid.map_err(|error| invalid(&error))
     }
+}
+
+/// Returns the steps of the next query about the earlier part of a replay, given the results of the last.
+fn part_length(results: &PastResults, alerts: &[RangeSeries]) -> u32 {
+    let PastResults { when, clear } = results;
+    let operands = when.operand.as_ref().map_or(0, Vec::len);
+    let series = when.matches.len() + operands + clear.matches.len() + alerts.len();
+    (EARLIER_POINTS / series.max(1)).clamp(*EARLIER_STEPS.start(), *EARLIER_STEPS.end()) as u32
 }
 
 fn instance_and_job(labels: &LabelSet) -> Option<InstanceAndJob> {
