@@ -2,7 +2,9 @@
 
 use crate::harness::{ADMIN, OWNER, STANDBY, Sim, pass, run};
 use peermon_admin::api::Forget;
-use peermon_api::Error;
+use peermon_api::query::Evaluate;
+use peermon_api::{Caller, Error, Role};
+use peermon_model::{Principal, Timestamp};
 
 #[test]
 #[ignore = "system: slow simulation"]
@@ -36,6 +38,31 @@ fn check_partial_copy(is_revoked: bool) {
     });
 }
 
+#[test]
+#[ignore = "system: slow simulation"]
+fn series_of_a_removed_node_end_where_it_crashed() {
+    run(3, async |sim| {
+        sim.set_option("labels.rack", "r1").await;
+        pass(40).await;
+        let before = now(&sim).await;
+        pass(20).await;
+        sim.crash(OWNER);
+        pass(60).await;
+
+        remove(&sim, OWNER, false).await.expect("its copy is whole");
+        let after = now(&sim).await - std::time::Duration::from_secs(10);
+        let query = format!("up{{instance={:?}, rack='r1'}}", sim.name(OWNER));
+        assert_eq!(values(&sim, &query, before).await, [1.0]);
+        assert!(values(&sim, &query, after).await.is_empty());
+
+        // A revoked node keeps its labels too.
+        sim.revoke(STANDBY).await;
+        pass(20).await;
+        assert_eq!(values(&sim, "count(up{rack='r1'})", before).await, [3.0]);
+        assert_eq!(values(&sim, "count(up)", now(&sim).await).await, [1.0]);
+    });
+}
+
 async fn remove(sim: &Sim, host: usize, without_history: bool) -> Result<(), Error> {
     let request = Forget {
         node: sim.name(host),
@@ -44,4 +71,30 @@ async fn remove(sim: &Sim, host: usize, without_history: bool) -> Result<(), Err
     let result = sim.client(ADMIN).call(request).await;
     pass(1).await;
     result.expect("it is running").map(drop)
+}
+
+async fn now(sim: &Sim) -> Timestamp {
+    let now = sim
+        .client(ADMIN)
+        .run(|_| async { peermon_runtime::now() })
+        .await;
+    now.expect("it is running")
+}
+
+async fn values(sim: &Sim, query: &str, time: Timestamp) -> Vec<f64> {
+    let request = Evaluate {
+        query: query.into(),
+        to: Some(time),
+        ..Evaluate::default()
+    };
+    // Only a client's query ends a series at an outage.
+    let user = Caller {
+        principal: Principal::ANONYMOUS,
+        role: Role::Viewer,
+    };
+    let client = sim.client(ADMIN);
+    let answer = client.run(|cx| async move { cx.call_as(user, &request).await });
+    let answer = answer.await.expect("it is running");
+    let series = answer.expect("the query succeeds").series;
+    series.iter().map(|one| one.points[0].1).collect()
 }
