@@ -43,12 +43,12 @@ impl Engine {
         if let Some(sample) = self.sample_near(self.housekeep_at) {
             self.housekeep_at = sample;
         }
+        self.review_wave(now);
 
-        // Links go last because the steps above may have queued data.
+        // Links go last because the steps above may have queued data or acknowledgements.
         for link_id in self.cx.links.slots() {
             self.handle_link_timers(now, link_id);
         }
-        self.review_wave(now);
     }
 
     /// Returns the time at which [`Engine::handle_timeout`] must next be called.
