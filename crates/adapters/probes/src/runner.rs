@@ -48,12 +48,14 @@ enum Message {
     Shutdown,
 }
 
+/// A probe with the report of its run. A probe that panicked is not returned.
+type FinishedRun = (ProbeId, Option<Box<dyn Probe>>, Report);
+
 /// The runs that the runner has given to the workers.
 #[derive(Default)]
 struct Runs {
     unfinished: usize,
-    /// Each probe with the report of its run. A probe that panicked is not returned.
-    finished: Vec<(ProbeId, Option<Box<dyn Probe>>, Report)>,
+    finished: Vec<FinishedRun>,
     /// When the runner will take `finished` by itself. Only the last run has to wake it before that.
     collect_at: Option<Instant>,
 }
