@@ -39,7 +39,7 @@ async fn release(
 
     let published = catalogue.named(name, |_| true);
     let owner = match Owners::new(published.claims(now())).get(name) {
-        None => return Err(Error::NotFound(format!("nobody has the name {name:?}"))),
+        None => return Err(Error::NotFound(format!("{name:?} has no owner"))),
         Some(first) if is_affected(first.owner) => first.owner.to_string(),
         Some(first) => {
             return Err(Error::Conflict(format!(
