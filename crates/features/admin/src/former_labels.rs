@@ -6,7 +6,7 @@ use crate::{Admin, State};
 use peermon_api::Error;
 use peermon_api::statement::{FORMER_LABELS, LABELS_KNOWN_SINCE, PACKED_LABELS, ROSTER};
 use peermon_model::{FormerLabels, NodeId, PackedLabels, RosterEntry, Snapshot, Timestamp};
-use peermon_settings::{DEPARTURE_GRACE, Replica, Statement};
+use peermon_settings::{Replica, Statement};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -50,17 +50,10 @@ pub(crate) fn statements(
     to_statements(&state.replica, writes, now)
 }
 
-/// Returns what to record when the node `id` leaves the roster, and when that expires.
-pub(crate) fn of_removal(
-    id: NodeId,
-    entry: &RosterEntry,
-    now: Timestamp,
-) -> Option<(FormerLabels, Option<Timestamp>)> {
+/// Returns what to record when the node `id` leaves the roster. Even without labels, it says when its last outage ended.
+pub(crate) fn of_removal(id: NodeId, entry: &RosterEntry, now: Timestamp) -> Option<FormerLabels> {
     // The labels of a replaced installation have already been recorded, if they differ.
-    let former = FormerLabels::of(id, entry, now).filter(|_| entry.replaced_by.is_none())?;
-    // Without labels, it only says when the node was removed.
-    let expires = former.labels.is_empty().then_some(now + DEPARTURE_GRACE);
-    Some((former, expires))
+    FormerLabels::of(id, entry, now).filter(|_| entry.replaced_by.is_none())
 }
 
 /// Returns the statements that take revoked nodes off the roster, and keep their labels. They are no part of the
@@ -73,8 +66,8 @@ pub(crate) fn of_revoked(replica: &Replica, now: Timestamp) -> Vec<Statement> {
             continue;
         };
         let entry = serde_json::from_str(text).ok();
-        if let Some((former, expires)) = entry.and_then(|entry| of_removal(*id, &entry, now)) {
-            statements.extend(replica.set(key(&former), Some(json!(former)), expires, now));
+        if let Some(former) = entry.and_then(|entry| of_removal(*id, &entry, now)) {
+            statements.extend(replica.set(key(&former), Some(json!(former)), None, now));
         }
         statements.extend(replica.set(entry_key, None, None, now));
     }

@@ -398,9 +398,9 @@ impl Edit for Forget {
             draft.set_until(format!("{FORGOTTEN}{id}"), &last, Some(expires))?;
             draft.delete(format!("{ROSTER}{id}"))?;
             if let Some(entry) = members.recorded.get(id)
-                && let Some((former, expires)) = former_labels::of_removal(*id, entry, draft.time())
+                && let Some(former) = former_labels::of_removal(*id, entry, draft.time())
             {
-                draft.set_until(former_labels::key(&former), &former, expires)?;
+                draft.set(former_labels::key(&former), &former)?;
             }
             names.push(format!("{name} ({})", id.short()));
             removed.insert(*id, name);

@@ -40,26 +40,48 @@ fn check_partial_copy(is_revoked: bool) {
 
 #[test]
 #[ignore = "system: slow simulation"]
-fn series_of_a_removed_node_end_where_it_crashed() {
+fn outage_of_a_removed_node_lasts_until_its_removal() {
     run(3, async |sim| {
         sim.set_option("labels.rack", "r1").await;
         pass(40).await;
         let before = now(&sim).await;
         pass(20).await;
         sim.crash(OWNER);
-        pass(60).await;
+        pass(30).await;
+        let early = now(&sim).await;
+        // Beyond the lookback, a query finds no stored sample of the node.
+        pass(330).await;
+        let late = now(&sim).await;
+        pass(5).await;
 
+        let name = sim.name(OWNER);
+        let queries = [
+            (format!("up{{instance={name:?}, rack='r1'}}"), before),
+            (format!("up{{instance={name:?}, rack='r1'}}"), early),
+            (format!("up{{instance={name:?}}}"), late),
+            ("count(up == 0)".into(), late),
+            (format!("count(cpu.busy{{instance={name:?}}})"), early),
+            ("round(min(avg_over_time(up[400s])), 0.1)".into(), late),
+        ];
+        let expected: [&[f64]; _] = [&[1.0], &[0.0], &[0.0], &[1.0], &[], &[0.1]];
+        let check = async |when| {
+            for ((query, time), expected) in queries.iter().zip(expected) {
+                assert_eq!(values(&sim, query, *time).await, expected, "{query} {when}");
+            }
+        };
+        check("before the removal").await;
         remove(&sim, OWNER, false).await.expect("its copy is whole");
-        let after = now(&sim).await - std::time::Duration::from_secs(10);
-        let query = format!("up{{instance={:?}, rack='r1'}}", sim.name(OWNER));
-        assert_eq!(values(&sim, &query, before).await, [1.0]);
-        assert!(values(&sim, &query, after).await.is_empty());
+        check("after the removal").await;
+        assert_eq!(values(&sim, "up", now(&sim).await).await, [1.0; 2]);
 
         // A revoked node keeps its labels too.
-        sim.revoke(STANDBY).await;
         pass(20).await;
+        sim.revoke(STANDBY).await;
+        pass(15).await;
         assert_eq!(values(&sim, "count(up{rack='r1'})", before).await, [3.0]);
         assert_eq!(values(&sim, "count(up)", now(&sim).await).await, [1.0]);
+        let lowest = values(&sim, "min(min_over_time(up[30s]))", now(&sim).await).await;
+        assert_eq!(lowest, [1.0], "the revoked node was never down");
     });
 }
 

@@ -28,8 +28,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-/// Asks a node for its [`Evidence`] about each member in `names` that is not running: which periods the node's copy
-/// of the member's log covers, and when the node saw that the member was gone.
+/// The longest time from a crashed member's last sample until others see that it is gone, at the default gossip period.
+const USUAL_DELAY: Millis = 3 * (UP_INTERVAL.as_millis() as Millis + 1000);
+
+/// Asks a node for its [`Evidence`] about each member in `names` that is not running or was removed: which periods the
+/// node's copy of the member's log covers, and when the node saw that the member was gone.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListAbsences {
     names: BTreeSet<String>,
@@ -59,10 +62,15 @@ pub(crate) async fn serve_node(
 ) -> Result<BTreeMap<String, Evidence>, Error> {
     let table = evaluator.cx.host.table();
     let nodes = gone(&table, &request.names).into_iter();
-    let members = Vec::from_iter(nodes.map(|(name, node)| {
+    let mut members = Vec::from_iter(nodes.map(|(name, node)| {
         let watch = interrupted_watch(&evaluator, &table, node);
         (name, gone_for(&evaluator, &table, node), watch)
     }));
+    let mut removed = request.names;
+    for node in &table.nodes {
+        removed.remove(node.record.name.as_str());
+    }
+    members.extend(removed.into_iter().map(|name| (name, Duration::ZERO, None)));
 
     let describe = move |store: &mut Store| {
         let copies = Vec::from_iter(members.iter().map(|(name, ..)| store.coverage(name)));
@@ -153,6 +161,50 @@ pub(super) async fn find(
 
     let all = all.into_iter().map(|(name, found)| (name, found.absence()));
     Absences::new(all.collect())
+}
+
+/// Returns the absence of each member in `removals` whose log has a copy. It lasts from the end of that log until the
+/// removal, because a member is removed only if its copies are whole, or after it has been revoked.
+///
+/// Asks the holders of those logs, and the nodes in `others`.
+pub(super) async fn find_removed(
+    scope: &Scope,
+    removals: &BTreeMap<String, Timestamp>,
+    mut others: BTreeSet<NodeId>,
+) -> Vec<(String, Absence)> {
+    if removals.is_empty() {
+        return Vec::new();
+    }
+    let names = Vec::from_iter(removals.keys().cloned());
+    others.extend(ring::holders(&scope.table, &names));
+    let request = ListAbsences {
+        names: names.into_iter().collect(),
+    };
+    let mut copies = BTreeMap::<String, Coverage>::new();
+    let mut answers = scope.fan_out(others.into_iter().collect(), &request);
+    while let Some((_, answer)) = answers.next().await {
+        for (name, evidence) in answer.into_iter().flatten() {
+            copies.entry(name).or_default().merge(evidence.copy);
+        }
+    }
+
+    let absences = copies.into_iter().filter_map(|(name, copy)| {
+        let removal = removals.get(&name)?.as_millis();
+        let since = copy.periods.last()?.end.min(removal);
+        let mut unknown = without(0..since, &copy.periods);
+        unknown.retain(|period| period.end - period.start > USUAL_DELAY);
+        // The copies of a member that ran until it was revoked lack its last seconds, which were no outage.
+        let was_running = removal - since <= USUAL_DELAY;
+        let absence = Absence {
+            since,
+            first: copy.first,
+            unknown,
+            is_off: false,
+            until: Some(if was_running { since } else { removal }),
+        };
+        Some((name, absence))
+    });
+    absences.collect()
 }
 
 /// `entries` lists the nodes that did not answer a read of the period `times`. For each one that is not running,
@@ -254,6 +306,7 @@ impl<'a> Findings<'a> {
             first: copy.first,
             unknown,
             is_off: node.is_off() && !node.awaited,
+            until: None,
         }
     }
 }

@@ -53,8 +53,10 @@ pub(crate) async fn distribute(
 ) -> Result<Combination, Error> {
     let needs = task.work.needs().map_err(api_error)?;
     let selectors = Vec::from_iter(needs.iter().flat_map(|need| need.selectors.clone()));
+    let choice = Choice::new(scope, &selectors, need::since(&needs));
     let mut distribution = Distribution {
-        choice: Choice::new(scope, &selectors, need::since(&needs)),
+        removals: choice.removals(scope, &needs),
+        choice,
         total: task.combination(deadline),
         places: Places::default(),
         holders: BTreeMap::new(),
@@ -141,6 +143,8 @@ struct Distribution<'a> {
     needs: Vec<Need>,
     deadline: Instant,
     choice: Choice,
+    /// See [`Choice::removals`]. This node evaluates those instances, as it does members that are down.
+    removals: BTreeMap<String, Timestamp>,
     total: Combination,
     places: Places,
     /// For each instance, the stores that have data about it according to catalogues and surveys. If the instance is
@@ -242,7 +246,9 @@ impl Distribution<'_> {
             // such instances to `self.holders`, so that their evaluator is chosen with all stores in view.
             for name in names
                 .extract_if(.., |name| {
-                    self.failed.contains_key(&node) || self.holders.contains_key(name)
+                    self.failed.contains_key(&node)
+                        || self.holders.contains_key(name)
+                        || self.removals.contains_key(name)
                 })
                 .collect::<Vec<_>>()
             {
@@ -274,7 +280,7 @@ impl Distribution<'_> {
         for name in self
             .holders
             .keys()
-            .filter(|name| self.choice.is_other(name))
+            .filter(|name| self.choice.is_other(name) && !self.removals.contains_key(*name))
         {
             let holders = self.holders_of(name);
             // Choose as evaluator the node that has probably recorded the most samples of the instance, because all
@@ -307,7 +313,7 @@ impl Distribution<'_> {
     /// `evaluate_remaining` can then skip it without waiting for a second timeout.
     async fn find_absences(&mut self) {
         let missing = self.missing();
-        if missing.is_empty() {
+        if missing.is_empty() && self.removals.is_empty() {
             return;
         }
         let mut scope = self.scope.clone();
@@ -322,13 +328,16 @@ impl Distribution<'_> {
             .map(|entry| self.times_of(&entry.node).start)
             .min()
             .unwrap_or(0);
-        let others = missing
-            .iter()
-            .flat_map(|entry| self.holders_of(&entry.node))
+        let names = missing.iter().map(|entry| &entry.node);
+        let others: BTreeSet<_> = names
+            .chain(self.removals.keys())
+            .flat_map(|name| self.holders_of(name))
             .map(|holder| holder.node)
             .collect();
-        self.task.absences =
-            Arc::new(absence::find(&scope, &missing, start, others, &self.places).await);
+        let mut absences =
+            absence::find(&scope, &missing, start, others.clone(), &self.places).await;
+        absences.extend(absence::find_removed(&scope, &self.removals, others).await);
+        self.task.absences = Arc::new(absences);
     }
 
     /// Finds the period for which the stores lack samples. This comes last, because they delete pages all the time.
@@ -425,7 +434,8 @@ impl Distribution<'_> {
             .iter()
             .filter(|name| self.choice.is_other(name));
         let chosen = self.choice.chosen_members().chain(&self.choice.named);
-        remaining.extend(chosen.chain(found).cloned());
+        let removed = self.task.absences.removed().map(|(name, _)| name);
+        remaining.extend(chosen.chain(found).chain(removed).cloned());
         let has_archive = archive::is_used(&self.scope.cx, self.task.source);
         remaining
             .retain(|name| !self.done.contains(name) && (has_archive || !self.lacks_series(name)));
@@ -467,6 +477,7 @@ impl Distribution<'_> {
     fn lacks_series(&self, name: &str) -> bool {
         self.places.listed.contains(name)
             && !self.with_series.contains(name)
+            && !self.removals.contains_key(name)
             && !self
                 .failed
                 .keys()

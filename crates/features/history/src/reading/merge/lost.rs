@@ -51,8 +51,8 @@ pub(crate) struct Lost {
 }
 
 impl Lost {
-    /// Finds the members among `instances` that `table` shows as not running. The time at which each was lost comes
-    /// from `absences`, which includes what other nodes saw, or from `table` if `absences` lacks the member.
+    /// Finds the members among `instances` that `table` shows as not running, or `absences` as removed. The time at
+    /// which each was lost comes from `absences`, which includes what other nodes saw, or else from `table`.
     pub(crate) fn new(
         table: Arc<Snapshot>,
         instances: &BTreeSet<String>,
@@ -68,6 +68,8 @@ impl Lost {
                 .map_or((now - node.in_state).as_millis(), |one| one.since);
             since.insert(name, time);
         }
+        let removed = absences.removed().filter(|(name, _)| instances.contains(*name));
+        since.extend(removed.map(|(name, time)| (name.clone(), time)));
         Lost {
             since,
             without_up,
@@ -106,7 +108,8 @@ impl Lost {
         }
     }
 
-    /// Returns whether one of the `recorders` of the series `key` is no longer a member, and no member has its name.
+    /// Returns whether one of the `recorders` of the series `key` is no longer a member, no member has its name, and
+    /// its absence is unknown.
     pub(crate) fn is_removed<'a>(
         &self,
         recorders: impl Iterator<Item = &'a Recorder>,
@@ -114,7 +117,9 @@ impl Lost {
     ) -> bool {
         let mut ids = recorders.filter_map(Recorder::node);
         let mut names = self.table.nodes.iter().map(|node| &node.record.name);
-        ids.any(|id| self.table.node(id).is_none()) && names.all(|name| name.as_str() != key.target)
+        ids.any(|id| self.table.node(id).is_none())
+            && names.all(|name| name.as_str() != key.target)
+            && !self.since.contains_key(&key.target)
     }
 
     /// Returns the time at which the member `name` was lost, or `None` if it is not lost.
@@ -240,8 +245,12 @@ impl Lost {
                 .next_back()
                 .map_or(start, |(_, b)| b.time + 1),
         );
-        for outage in without(start..times.end, unknown) {
+        let until = absence.and_then(|one| one.until).unwrap_or(Millis::MAX);
+        for outage in without(start..times.end.min(until), unknown) {
             push_zeros(&mut data, outage, &times);
+        }
+        if until < times.end && !data.is_empty() {
+            data.push(0, Bucket::sample(until.max(start), STALE));
         }
         end_before(data, unknown)
     }

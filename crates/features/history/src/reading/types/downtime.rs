@@ -22,6 +22,14 @@ pub(crate) struct Absence {
     /// The periods before `since` in which the member may have run, but that no copy of its log covers. Sorted.
     pub(crate) unknown: Vec<Range<Millis>>,
     pub(crate) is_off: bool,
+    /// When the outage ended because the member was removed.
+    pub(crate) until: Option<Millis>,
+}
+
+impl Extend<(String, Absence)> for Absences {
+    fn extend<T: IntoIterator<Item = (String, Absence)>>(&mut self, absences: T) {
+        self.0.extend(absences);
+    }
 }
 
 impl Absences {
@@ -31,6 +39,12 @@ impl Absences {
 
     pub(crate) fn get(&self, name: &str) -> Option<&Absence> {
         self.0.get(name)
+    }
+
+    /// Lists the members that have been removed, each with the time since which it has not run.
+    pub(crate) fn removed(&self) -> impl Iterator<Item = (&String, Millis)> {
+        let removed = self.0.iter().filter(|(_, one)| one.until.is_some());
+        removed.map(|(name, one)| (name, one.since))
     }
 
     /// Returns whether `name` is an ephemeral member that is off, and has not run since `time`.
