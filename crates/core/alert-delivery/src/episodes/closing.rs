@@ -112,7 +112,7 @@ impl Closer {
                     episode.id,
                     End {
                         time: time.max(episode.fired),
-                        stated: None,
+                        stated: evidence.stated_end(episode),
                         ..end
                     },
                 ));
@@ -343,6 +343,14 @@ impl Evidence<'_, '_> {
                 }
                 Some(_) => None,
             })
+    }
+
+    /// Returns the `endsAt` that a client gave another node for the same event.
+    fn stated_end(&self, episode: &Episode) -> Option<Timestamp> {
+        let same = self
+            .others(episode)
+            .filter(|other| episode.is_ended_by(other));
+        same.filter_map(|other| other.end.as_ref()?.stated).max()
     }
 
     /// Returns an end for an orphan if an entry shows that a receiver was told that the alert ended after `episode`

@@ -27,7 +27,10 @@ fn end(episodes: &[Episode], seconds: u64, change: impl FnOnce(&mut Site)) -> Op
     let (_, end) = ends.into_iter().find(|(id, _)| *id == episodes[0].id)?;
     Some(match end.reason {
         Some(reason) => reason.text().into(),
-        None => format!("recovered at {}", end.time.since(at(0)).as_secs()),
+        None => {
+            let time = end.stated.unwrap_or(end.time);
+            format!("recovered at {}", time.since(at(0)).as_secs())
+        }
     })
 }
 
@@ -96,4 +99,15 @@ fn certain_recovery_on_another_node_ends_the_same_event() {
             "{episodes:?}"
         );
     }
+}
+
+#[test]
+fn episode_of_a_lost_origin_gets_the_end_that_the_client_stated() {
+    let mut other = fired(3, 10).of_kind(Kind::Posted).until(50);
+    other.end.as_mut().expect("it has ended").stated = Some(at(30));
+    let episodes = [fired(2, 10).of_kind(Kind::Posted), other];
+    assert_eq!(
+        end(&episodes, 0, kill_origin).as_deref(),
+        Some("recovered at 30")
+    );
 }

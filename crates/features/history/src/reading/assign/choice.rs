@@ -91,7 +91,8 @@ impl Choice {
     pub(crate) fn removals(&self, scope: &Scope, needs: &[Need]) -> BTreeMap<String, Timestamp> {
         let mut all = BTreeMap::new();
         for need in needs.iter().filter(|need| need.latest != Latest::Only) {
-            let reads_up = |one: &Selector| one.matches_name(UP) && one.matches_label(JOB, NODE_JOB);
+            let reads_up =
+                |one: &Selector| one.matches_name(UP) && one.matches_label(JOB, NODE_JOB);
             if self.has_others() && need.selectors.iter().any(reads_up) {
                 let start = Timestamp::from_millis(*need.times.start());
                 let removals = label_changes::removals(&scope.cx, &scope.table, start).into_iter();

@@ -68,7 +68,9 @@ impl Lost {
                 .map_or((now - node.in_state).as_millis(), |one| one.since);
             since.insert(name, time);
         }
-        let removed = absences.removed().filter(|(name, _)| instances.contains(*name));
+        let removed = absences
+            .removed()
+            .filter(|(name, _)| instances.contains(*name));
         since.extend(removed.map(|(name, time)| (name.clone(), time)));
         Lost {
             since,
