@@ -97,6 +97,15 @@ fn job_has_its_owner_s_shell_state_under_each_login_shell() {
             );
             check(env, &format!("{run} echo $(seq 30000) | wc -w"), "30000\n");
         }
+        for (nodes, expected) in [
+            ("'node-[2]'", "1\n"),
+            ("'node-[2-3]'", "0\n"),
+            ("up", "0\n"),
+        ] {
+            let run = format!("MINE=1 peermon run -q -w {nodes} --env GIVEN=1 -- env > variables");
+            let count = "grep -q GIVEN=1 variables; grep -c MINE=1 variables || true";
+            check(env, &format!("{run}; {count}"), expected);
+        }
         check(
             env,
             "umask 077; peermon job wait $(peermon run -qd -o log -- true); stat -c %a log",

@@ -2,6 +2,8 @@
 
 use super::{Args, environment, terminal};
 use crate::Failure;
+use peermon_api::BestNode;
+use peermon_expr::nodeset;
 use peermon_jobs::api::JobScope;
 use peermon_supervisor::{Directory, Limit, Spec, Streams};
 use rustix::fs::Mode;
@@ -12,7 +14,6 @@ use std::path::{Path, PathBuf};
 
 /// Returns what all parts of a job have in common. Call it before starting a thread.
 pub(super) fn capture(args: &Args) -> Result<Spec, Failure> {
-    // A command for all nodes of a set keeps the variables and the limits of each.
     let is_personal = args.uses_placement() || args.asks_for_one_node();
     let mask = umask(Mode::empty());
     umask(mask);
@@ -28,6 +29,22 @@ pub(super) fn capture(args: &Args) -> Result<Spec, Failure> {
         },
         ..Spec::default()
     })
+}
+
+/// Leaves the user's variables and limits out of `spec`, unless `nodes` is the one node that the user named.
+/// A command for all nodes of a set or group keeps those of each node. Only the daemon can tell a group from a name.
+pub(super) fn fit_to_named(
+    spec: &mut Spec,
+    args: &Args,
+    nodes: &[BestNode],
+) -> Result<(), Failure> {
+    let names = args.nodes.as_deref().map(nodeset::unfold);
+    let is_named = |node: &BestNode| matches!(&names, Some(Ok(all)) if *all == [&*node.name]);
+    if !nodes.iter().any(is_named) {
+        spec.variables = environment::collect(&args.env, false)?;
+        spec.limits.clear();
+    }
+    Ok(())
 }
 
 /// Returns the streams of a job. Each of several nodes has its own output file, because they may share the directory.

@@ -95,6 +95,9 @@ impl Target {
 /// Returns every node of `--nodes` or `--group`, and tells them about the job.
 pub(super) fn named(job: &mut Job<'_>) -> Result<Vec<Target>, Failure> {
     let nodes = Vec::from_iter(named_nodes(job.args, job.api)?.into_iter().map(to_target));
+    if let Some(spec) = &mut job.spec {
+        super::surroundings::fit_to_named(spec, job.args, &nodes)?;
+    }
     // The command runs whatever the state of the nodes' daemons.
     let started = job.record.start(job.api, &nodes, &[]);
     if let Err(Error::Forbidden(_) | Error::Unauthorised(_)) = started {
