@@ -94,7 +94,7 @@ fn postgresql_url_connects_exactly_if_it_does_in_psql() -> Result<()> {
 }
 
 #[test]
-#[ignore = "system: needs the database, PgBouncer and network namespaces"]
+#[ignore = "system/alone: needs the database, PgBouncer and network namespaces"]
 fn postgresql_with_tls_behind_pgbouncer_passes_the_store_suite() -> Result<()> {
     let pg_config = require_program("pg_config", "postgresql");
     let Some((pg_config, pgbouncer)) = pg_config.zip(require_program("pgbouncer", "pgbouncer"))

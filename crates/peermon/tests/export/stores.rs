@@ -26,7 +26,7 @@ pub(super) const NOBODY: u32 = 65534;
 const AWKWARD: &str = "it's \"ü\"\\\t%";
 
 #[test]
-#[ignore = "system: needs the database and network namespaces"]
+#[ignore = "system/alone: needs the database and network namespaces"]
 fn postgresql_passes_the_store_suite() -> Result<()> {
     let Some(pg_config) = require_program("pg_config", "postgresql") else {
         return Ok(());
@@ -77,7 +77,7 @@ pub(crate) fn postgres(pg_config: &Path, directory: &TestDir) -> Result<Process>
 }
 
 #[test]
-#[ignore = "system: needs the database and network namespaces"]
+#[ignore = "system/alone: needs the database and network namespaces"]
 fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
     if require_program("clickhouse-server", "clickhouse-server").is_none() {
         return Ok(());
@@ -99,7 +99,7 @@ fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
 }
 
 #[test]
-#[ignore = "system: needs the database and network namespaces"]
+#[ignore = "system/alone: needs the database and network namespaces"]
 fn current_clickhouse_passes_the_store_suite() -> Result<()> {
     let Some(bin) = python_environment(&["--no-deps", "chdb-core"]) else {
         return Ok(());
