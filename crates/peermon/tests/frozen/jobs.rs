@@ -70,6 +70,19 @@ fn jobs_of_1_1_keep_their_outcomes_and_their_cancellations() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn detached_job_of_1_1_keeps_the_path_of_its_output() -> Result<()> {
+    let dir = TestDir::new()?;
+    let daemon = open(&dir, "job-output-1.1")?;
+    let jobs = await_states(&daemon, "failed", "failed")?;
+    let launch = jobs["failed"].launch.as_ref().context("no launch")?;
+    ensure!(
+        launch.parts[0].output.contains(&jobs["failed"].id),
+        "{launch:?}"
+    );
+    Ok(())
+}
+
 /// Waits until the jobs that had ended have their outcomes, and the job `name` has this state.
 fn await_states(daemon: &Daemon, name: &str, state: &str) -> Result<BTreeMap<String, JobTotals>> {
     eventually("the jobs", || {

@@ -1,6 +1,7 @@
 //! Starts a daemon from the state directory of every earlier version.
 
 mod jobs;
+mod origins;
 
 use crate::admin::fixture::start_with;
 use anyhow::{Context, Result, ensure};
