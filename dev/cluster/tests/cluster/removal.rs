@@ -4,6 +4,7 @@ use crate::harness::{ADMIN, OWNER, STANDBY, Sim, pass, run};
 use peermon_admin::api::Forget;
 use peermon_api::query::Evaluate;
 use peermon_api::{Caller, Error, Role};
+use peermon_history::api::UsageReportQuery;
 use peermon_model::{Principal, Timestamp};
 
 #[test]
@@ -82,7 +83,39 @@ fn outage_of_a_removed_node_lasts_until_its_removal() {
         assert_eq!(values(&sim, "count(up)", now(&sim).await).await, [1.0]);
         let lowest = values(&sim, "min(min_over_time(up[30s]))", now(&sim).await).await;
         assert_eq!(lowest, [1.0], "the revoked node was never down");
+
+        // Of its 430 s as a member, the first node ran for about 65.
+        pass(300).await;
+        assert_eq!(availabilities(&sim, 3600).await, [2, 10, 10]);
+        assert_eq!(availabilities(&sim, 120).await, [10]);
     });
+}
+
+#[test]
+#[ignore = "system: slow simulation"]
+fn outage_of_a_few_seconds_outlasts_the_removal() {
+    run(3, async |sim| {
+        pass(60).await;
+        sim.crash(OWNER);
+        pass(11).await;
+        let during = now(&sim).await;
+        pass(1).await;
+        remove(&sim, OWNER, false).await.expect("its copy is whole");
+        assert_eq!(values(&sim, "count(up == 0)", during).await, [1.0]);
+    });
+}
+
+/// Returns the availability of each node over the last `seconds`, in tenths rounded up, in ascending order.
+async fn availabilities(sim: &Sim, seconds: u64) -> Vec<i64> {
+    let request = UsageReportQuery {
+        from: Some(now(sim).await - std::time::Duration::from_secs(seconds)),
+        ..UsageReportQuery::default()
+    };
+    let shares = sim.call(ADMIN, request).await.nodes.into_iter();
+    let shares = shares.map(|node| node.availability.expect("it is known"));
+    let mut tenths = Vec::from_iter(shares.map(|share| (share * 10.0).ceil() as i64));
+    tenths.sort_unstable();
+    tenths
 }
 
 async fn remove(sim: &Sim, host: usize, without_history: bool) -> Result<(), Error> {

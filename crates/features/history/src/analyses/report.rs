@@ -4,13 +4,14 @@ use crate::api::{GpuUserTotals, NodeUtilisation, UsageReport, UsageReportQuery, 
 use crate::reading::Queries;
 use crate::reading::context::scope::{Scope, time_range};
 use crate::reading::request::select::{Selected, select};
+use crate::reading::types::removals;
 use crate::reading::types::window::{SECONDS_MAX, Window};
 use crate::recording::recorder::{HEARTBEAT, TICK, USER_CPUS, USER_LABEL, USER_MEMORY};
 use crate::recording::signals::MEMORY_TOTAL;
 use crate::{bucket_time, ceil_seconds, host_selector, long_name, seconds, timestamps};
 use peermon_api::gpus::{USER_HELD, USER_HELD_IDLE};
 use peermon_api::{Caller, Error};
-use peermon_model::SeriesKey;
+use peermon_model::{SeriesKey, Timestamp};
 use peermon_runtime::now;
 use peermon_timeseries::Bucket;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,13 +84,22 @@ pub(super) async fn serve(
                 .map(|entry| &entry.node),
         )
         .collect();
-    let nodes = names.into_iter().map(|name| {
-        utilisation(
-            &during,
-            name,
-            &range,
-            summary(&before, name, &HEARTBEAT.name).is_some() || !before.unknown(name).is_empty(),
-        )
+    let members = BTreeSet::from_iter(scope.table.nodes.iter().map(|one| one.record.name.as_str()));
+    let removals = removals::since(&scope.cx, &scope.table, Timestamp(0));
+    let nodes = names.into_iter().filter_map(|name| {
+        let earlier = summary(&before, name, &HEARTBEAT.name);
+        let mut range = range.clone();
+        if !members.contains(name.as_str()) {
+            let last = summary(&during, name, &HEARTBEAT.name).or(earlier)?.time;
+            // Version 1.0.0 did not record the time of a removal.
+            let end = removals
+                .get(name)
+                .map_or(last, |one| one.membership_end(last));
+            range.end = range.end.min(end / 1000 + 1);
+        }
+        let existed = earlier.is_some() || !before.unknown(name).is_empty();
+        let is_in_range = members.contains(name.as_str()) || !range.is_empty();
+        is_in_range.then(|| utilisation(&during, name, &range, existed))
     });
     Ok(UsageReport {
         from: crate::timestamp(range.start),

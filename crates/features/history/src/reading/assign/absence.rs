@@ -13,6 +13,7 @@ use crate::reading::context::probes::HOLDER_PROBE_TIMEOUT;
 use crate::reading::context::scope::Scope;
 use crate::reading::context::witness::{Watch, running_periods};
 use crate::reading::types::downtime::{Absence, Absences, gone};
+use crate::reading::types::removals::Removal;
 use crate::replication::ring;
 use futures_util::StreamExt;
 use peermon_api::history::UnansweredNode;
@@ -28,8 +29,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-/// The longest time from a crashed member's last sample until others see that it is gone, at the default gossip period.
-const USUAL_DELAY: Millis = 3 * (UP_INTERVAL.as_millis() as Millis + 1000);
+/// The usual time from a crashed member's last sample until others see that it is gone.
+const USUAL_DELAY: Millis = 3000;
+/// Even a complete copy of a removed member's log can have a gap of this length.
+const REMOVED_GAP_MAX: Millis = USUAL_DELAY + 3 * UP_INTERVAL.as_millis() as Millis;
 
 /// Asks a node for its [`Evidence`] about each member in `names` that is not running or was removed: which periods the
 /// node's copy of the member's log covers, and when the node saw that the member was gone.
@@ -169,7 +172,7 @@ pub(super) async fn find(
 /// Asks the holders of those logs, and the nodes in `others`.
 pub(super) async fn find_removed(
     scope: &Scope,
-    removals: &BTreeMap<String, Timestamp>,
+    removals: &BTreeMap<String, Removal>,
     mut others: BTreeSet<NodeId>,
 ) -> Vec<(String, Absence)> {
     if removals.is_empty() {
@@ -189,18 +192,16 @@ pub(super) async fn find_removed(
     }
 
     let absences = copies.into_iter().filter_map(|(name, copy)| {
-        let removal = removals.get(&name)?.as_millis();
-        let since = copy.periods.last()?.end.min(removal);
-        let mut unknown = without(0..since, &copy.periods);
-        unknown.retain(|period| period.end - period.start > USUAL_DELAY);
-        // The copies of a member that ran until it was revoked lack its last seconds, which were no outage.
-        let was_running = removal - since <= USUAL_DELAY;
+        let last = copy.periods.last()?.end;
+        let until = removals.get(&name)?.membership_end(last);
+        let mut unknown = without(0..last, &copy.periods);
+        unknown.retain(|period| period.end - period.start > REMOVED_GAP_MAX);
         let absence = Absence {
-            since,
+            since: until.min(last + USUAL_DELAY),
             first: copy.first,
             unknown,
             is_off: false,
-            until: Some(if was_running { since } else { removal }),
+            until: Some(until),
         };
         Some((name, absence))
     });

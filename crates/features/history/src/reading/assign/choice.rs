@@ -1,9 +1,9 @@
 //! Chooses the instances that selectors can match.
 
 use crate::reading::context::scope::Scope;
-use crate::reading::types::label_changes;
 use crate::reading::types::need::{Latest, Need};
 use crate::reading::types::node_labels::NodeLabels;
+use crate::reading::types::removals::{self, Removal};
 use peermon_api::history::UnansweredNode;
 use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB, RESERVED_LABELS, UP};
 use peermon_model::{Matcher, NodeEntry, NodeId, Registry, Selector, Timestamp};
@@ -88,14 +88,14 @@ impl Choice {
 
     /// Returns the former members whose `up` the `needs` may read for a time before their removal, and when each was
     /// removed. That series has values even where no store has a sample.
-    pub(crate) fn removals(&self, scope: &Scope, needs: &[Need]) -> BTreeMap<String, Timestamp> {
+    pub(crate) fn removals(&self, scope: &Scope, needs: &[Need]) -> BTreeMap<String, Removal> {
         let mut all = BTreeMap::new();
         for need in needs.iter().filter(|need| need.latest != Latest::Only) {
             let reads_up =
                 |one: &Selector| one.matches_name(UP) && one.matches_label(JOB, NODE_JOB);
             if self.has_others() && need.selectors.iter().any(reads_up) {
                 let start = Timestamp::from_millis(*need.times.start());
-                let removals = label_changes::removals(&scope.cx, &scope.table, start).into_iter();
+                let removals = removals::since(&scope.cx, &scope.table, start).into_iter();
                 all.extend(
                     removals.filter(|(name, _)| self.is_other(name) && need.selects_instance(name)),
                 );

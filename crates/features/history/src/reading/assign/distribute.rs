@@ -15,6 +15,7 @@ use crate::reading::types::limits::DIRECT_NODES_MAX;
 use crate::reading::types::need::{self, Latest, Need};
 use crate::reading::types::node_labels::NodeLabels;
 use crate::reading::types::outcome::{Combination, Origin};
+use crate::reading::types::removals::Removal;
 use crate::reading::types::time::HOUR;
 use crate::replication::ring;
 use peermon_api::Error;
@@ -144,7 +145,7 @@ struct Distribution<'a> {
     deadline: Instant,
     choice: Choice,
     /// See [`Choice::removals`]. This node evaluates those instances, as it does members that are down.
-    removals: BTreeMap<String, Timestamp>,
+    removals: BTreeMap<String, Removal>,
     total: Combination,
     places: Places,
     /// For each instance, the stores that have data about it according to catalogues and surveys. If the instance is

@@ -4,7 +4,7 @@ use peermon_api::statement::{FORMER_LABELS, LABELS_KNOWN_SINCE, PACKED_LABELS};
 use peermon_model::{FormerLabels, LabelChange, NodeEntry, PackedLabels, Snapshot, Timestamp};
 use peermon_runtime::Context;
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 /// Visits the changes from `start` on, oldest first, each with its node unless `table` no longer has that.
 pub(crate) fn visit(
@@ -34,29 +34,6 @@ pub(crate) fn visit(
     for change in changes {
         visit(change, nodes.get(&change.node).copied());
     }
-}
-
-/// Returns the names and times of the members that were removed from `start` on, unless a member has the name again.
-pub(crate) fn removals(
-    cx: &Context,
-    table: &Snapshot,
-    start: Timestamp,
-) -> BTreeMap<String, Timestamp> {
-    // The last change of a node that is not in the table is its removal.
-    let mut last = HashMap::new();
-    visit(cx, table, start, |change, node| {
-        if node.is_none() {
-            last.insert(change.node, (change.until, change.name.to_string()));
-        }
-    });
-
-    let mut removals = Vec::from_iter(last.into_values());
-    removals.sort();
-    let mut by_name = BTreeMap::from_iter(removals.into_iter().map(|(time, name)| (name, time)));
-    for node in &table.nodes {
-        by_name.remove(node.record.name.as_str());
-    }
-    by_name
 }
 
 /// Returns a warning if changes after the `start` of a query have been dropped.

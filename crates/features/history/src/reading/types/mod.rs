@@ -9,5 +9,6 @@ pub(crate) mod limits;
 pub(crate) mod need;
 pub(crate) mod node_labels;
 pub(crate) mod outcome;
+pub(crate) mod removals;
 pub(crate) mod time;
 pub(crate) mod window;
