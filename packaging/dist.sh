@@ -39,10 +39,15 @@ install_tools() {
     export PATH="$target/zig/bin:$PATH"
 }
 
+compile() { # ARCHITECTURE RUSTC_FLAG...
+    cargo-zigbuild rustc --profile dist --locked -p peermon --bin peermon --target "$1-unknown-linux-gnu.$glibc" \
+        -- "-Clinker=$PWD/packaging/order-functions.sh" "${@:2}"
+}
+
 if [ "${1:-}" = --unstripped ]; then
     install_tools
-    exec cargo-zigbuild rustc --profile dist --locked -p peermon --bin peermon \
-        --target "$host-unknown-linux-gnu.$glibc" -- "${@:2}"
+    compile "$host" "${@:2}"
+    exit
 fi
 if [ $# = 0 ]; then
     for arch in x86_64 aarch64; do
@@ -58,6 +63,10 @@ for arch; do
         echo "error: cannot build for $arch: run  rustup target add $arch-unknown-linux-gnu" >&2
         exit 1
     }
+    [ "$arch" = "$host" ] || [ -e "/usr/$arch-linux-gnu/lib/libgcc_s.so.1" ] || {
+        echo "error: cannot run the $arch binary: install Debian's libc6 and libgcc-s1 cross packages for it" >&2
+        exit 1
+    }
 done
 
 install_tools
@@ -65,13 +74,8 @@ install_tools
 # The host's binary is always built, because it generates the manual pages and completions.
 binary() { echo "$CARGO_TARGET_DIR/$1-unknown-linux-gnu/dist/peermon"; }
 mapfile -t built < <(printf '%s\n' "$host" "$@" | sort -u)
-# Link-time optimisation uses one core. In a single call, Cargo runs it for all architectures at once.
-targets=()
 for arch in "${built[@]}"; do
-    targets+=(--target "$arch-unknown-linux-gnu.$glibc")
-done
-cargo zigbuild --profile dist --locked -p peermon "${targets[@]}"
-for arch in "${built[@]}"; do
+    compile "$arch"
     packaging/check-glibc.sh "$(binary "$arch")" "$glibc"
 done
 
@@ -105,12 +109,8 @@ for arch; do
     fi
 done
 for package in "$target"/dist/*_arm64.deb; do
-    if [ "$host" = aarch64 ] || [ ! -f "$package" ]; then
-        continue
-    elif command -v qemu-aarch64 >/dev/null && [ -d /usr/aarch64-linux-gnu/lib ]; then
+    if [ "$host" != aarch64 ] && [ -f "$package" ]; then
         packaging/try-emulated.sh "$package" "$(binary "$host")"
-    else
-        echo "Not trying the aarch64 package: it needs qemu-user and libgcc-s1-arm64-cross." >&2
     fi
 done
 ls -lh "$target/dist"

@@ -52,12 +52,12 @@ if [ "$level" = dist ]; then
     need dpkg-deb dpkg
     need rpmbuild rpm
     need readelf binutils
+    need "qemu-$(uname -m)" qemu-user # finds the functions that a daemon runs
     python3 -c "import ensurepip" >/dev/null 2>&1 || missing+=(python3-venv) # for Zig from PyPI
 fi
 required=${#missing[@]}
 if [ "$level" = dist ] && [ "$(uname -m)" != aarch64 ]; then
     need aarch64-linux-gnu-objcopy binutils-aarch64-linux-gnu # strips the aarch64 binary
-    need qemu-aarch64 qemu-user # tries the aarch64 package
     [ -d /usr/aarch64-linux-gnu/lib ] || missing+=(libc6-arm64-cross libgcc-s1-arm64-cross)
 fi
 if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = bench ]; then
