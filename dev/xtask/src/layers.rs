@@ -80,6 +80,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "data-encoding",
     "encoding_rs",
     "fnv",
+    "foldhash",
     "futures-core",
     "gotmpl",
     "ipnet",

@@ -3,12 +3,14 @@
 use crate::ast::Grouping;
 use crate::budget::Held;
 use crate::{Budget, Error};
+use foldhash::fast::FixedState;
 use peermon_model::float::{STALE, is_stale};
 use peermon_model::names::{NAME_LABEL, Quoted};
 use peermon_model::{LabelSet, Unit};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::hash::BuildHasher;
 
 /// The value of a step at which a series has none. No arithmetic produces this bit pattern.
 pub(crate) const ABSENT: f64 = STALE;
@@ -78,7 +80,9 @@ impl Column {
 #[derive(Default, Debug)]
 pub(crate) struct Columns {
     pub(crate) list: Vec<Column>,
-    positions: BTreeMap<(LabelSet, bool), usize>,
+    /// A key begins with the hash of its labels, which is faster to compare. Unlike in a hash table, labels
+    /// that were chosen to collide cannot make a lookup linear.
+    positions: BTreeMap<(u64, LabelSet, bool), usize>,
 }
 
 impl Columns {
@@ -90,10 +94,9 @@ impl Columns {
         both: impl Fn(f64, f64) -> Option<f64>,
     ) -> Result<usize, Error> {
         column.drops_name = column.drops_name && column.labels.contains_key(NAME_LABEL);
-        let earlier = match self
-            .positions
-            .entry((column.labels.clone(), column.drops_name))
-        {
+        let hash = FixedState::default().hash_one(&column.labels);
+        let key = (hash, column.labels.clone(), column.drops_name);
+        let earlier = match self.positions.entry(key) {
             Entry::Occupied(entry) => &mut self.list[*entry.get()],
             Entry::Vacant(entry) => {
                 let bytes = column.memory_bytes();
