@@ -56,6 +56,17 @@ pub struct Series {
     pub samples: Vec<Sample>,
 }
 
+/// A series of the result of an instant query, without its time.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Reading {
+    /// The labels, including `__name__` unless the query dropped it.
+    pub labels: LabelSet,
+    /// The unit, if it follows from the units of the selected series.
+    pub unit: Unit,
+    /// The value in base units.
+    pub value: f64,
+}
+
 /// Remarks about a result, which Prometheus calls annotations.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Notes {

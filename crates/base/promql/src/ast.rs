@@ -4,9 +4,10 @@ use crate::formula::Formulas;
 use crate::functions::{self, Function};
 pub(crate) use crate::operator::{OPERATORS, Operator, POWER, SUM};
 use crate::{Error, Grid, Millis, ValueType};
-use peermon_model::Selector;
 use peermon_model::names::NAME_LABEL;
+use peermon_model::{LabelSet, Selector};
 use std::ops::Range;
+use std::slice;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Expr {
@@ -177,6 +178,14 @@ pub(crate) enum Grouping {
 }
 
 impl Grouping {
+    /// Returns the labels of the group of a series.
+    pub(crate) fn select(&self, labels: &LabelSet) -> LabelSet {
+        let mut kept = labels.clone();
+        kept.retain(|name, _| self.keeps(name));
+        kept
+    }
+
+    #[inline]
     pub(crate) fn keeps(&self, label: &str) -> bool {
         match self {
             Grouping::Only(names) => names.iter().any(|name| name == label),
@@ -213,15 +222,16 @@ impl Expr {
         }
     }
 
-    pub(crate) fn children(&self) -> Vec<&Expr> {
-        match self {
-            Expr::Subquery(subquery) => vec![&subquery.expr],
-            Expr::Negate(expr) => vec![expr],
-            Expr::Binary(binary) => vec![&binary.left, &binary.right],
-            Expr::Aggregate(a) => a.parameter.iter().chain([&a.expr]).collect(),
-            Expr::Call(_, arguments) => arguments.iter().collect(),
-            _ => Vec::new(),
-        }
+    pub(crate) fn children(&self) -> impl Iterator<Item = &Expr> {
+        let (first, rest): (Option<&Expr>, &[Expr]) = match self {
+            Expr::Subquery(subquery) => (Some(&subquery.expr), &[]),
+            Expr::Negate(expr) => (Some(expr), &[]),
+            Expr::Binary(binary) => (Some(&binary.left), slice::from_ref(&binary.right)),
+            Expr::Aggregate(a) => (a.parameter.as_ref(), slice::from_ref(&a.expr)),
+            Expr::Call(_, arguments) => (None, arguments),
+            _ => (None, &[]),
+        };
+        first.into_iter().chain(rest)
     }
 
     pub(crate) fn children_mut(&mut self) -> Vec<&mut Expr> {
@@ -237,18 +247,14 @@ impl Expr {
 
     /// Returns whether `test` holds for this expression or any inside it.
     pub(crate) fn any(&self, test: &impl Fn(&Expr) -> bool) -> bool {
-        test(self) || self.children().into_iter().any(|child| child.any(test))
+        test(self) || self.children().any(|child| child.any(test))
     }
 
     /// Lists the selectors from left to right.
     pub(crate) fn selections(&self) -> Vec<&Selection> {
         match self {
             Expr::Instant(selection) | Expr::Range(selection, _) => vec![selection],
-            _ => self
-                .children()
-                .into_iter()
-                .flat_map(Expr::selections)
-                .collect(),
+            _ => self.children().flat_map(Expr::selections).collect(),
         }
     }
 

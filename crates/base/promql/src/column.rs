@@ -1,16 +1,13 @@
 //! Intermediate results: the values of one series at every step.
 
-use crate::ast::Grouping;
 use crate::budget::Held;
+use crate::index::{Index, Key};
+use crate::per_step::PerStep;
 use crate::{Budget, Error};
-use foldhash::fast::FixedState;
 use peermon_model::float::{STALE, is_stale};
 use peermon_model::names::{NAME_LABEL, Quoted};
 use peermon_model::{LabelSet, Unit};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-use std::hash::BuildHasher;
 
 /// The value of a step at which a series has none. No arithmetic produces this bit pattern.
 pub(crate) const ABSENT: f64 = STALE;
@@ -28,16 +25,20 @@ pub(crate) struct Column {
     pub(crate) labels: LabelSet,
     /// Whether the result omits `__name__`. Until then, `label_replace` can still use the name.
     pub(crate) drops_name: bool,
+    /// Whether the column has already lost the `__name__` that `labels` may still have. Removing a label copies the
+    /// others, which is wasted on a column that is later aggregated or filtered out.
+    #[serde(skip)]
+    pub(crate) hides_name: bool,
     pub(crate) unit: Unit,
-    #[serde(with = "peermon_api::packed")]
-    pub(crate) values: Vec<f64>,
+    pub(crate) values: PerStep<f64>,
 }
 
 impl Column {
-    pub(crate) fn new(labels: LabelSet, values: Vec<f64>) -> Column {
+    pub(crate) fn new(labels: LabelSet, values: PerStep<f64>) -> Column {
         Column {
             labels,
             drops_name: false,
+            hides_name: false,
             unit: Unit::None,
             values,
         }
@@ -64,11 +65,41 @@ impl Column {
         self.present().next().is_none()
     }
 
-    /// Removes `__name__` if an operation dropped it.
-    pub(crate) fn apply_name_drop(&mut self) {
-        if std::mem::take(&mut self.drops_name) {
-            self.labels.retain(|name, _| name != NAME_LABEL);
+    /// Lists the labels, without a hidden name.
+    #[inline]
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        let pairs = self.labels.iter();
+        pairs.filter(|(name, _)| !self.hides_name || *name != NAME_LABEL)
+    }
+
+    /// Keeps the labels whose name `keeps` accepts, except for a hidden name.
+    pub(crate) fn retain_labels(&mut self, keeps: impl Fn(&str) -> bool) {
+        let hides_name = std::mem::take(&mut self.hides_name);
+        self.labels
+            .retain(|name, _| keeps(name) && (!hides_name || name != NAME_LABEL));
+    }
+
+    #[inline]
+    pub(crate) fn remove_hidden_name(&mut self) {
+        if self.hides_name {
+            self.retain_labels(|_| true);
         }
+    }
+
+    /// Hides `__name__` if an operation dropped it.
+    pub(crate) fn apply_name_drop(&mut self) {
+        self.hides_name |= std::mem::take(&mut self.drops_name);
+    }
+
+    /// Clears `drops_name` if there is no name to drop.
+    pub(crate) fn check_name_drop(&mut self) {
+        self.drops_name =
+            self.drops_name && !self.hides_name && self.labels.contains_key(NAME_LABEL);
+    }
+
+    fn is_same_series(&self, other: &Column) -> bool {
+        let is_identical = self.hides_name == other.hides_name && self.labels == other.labels;
+        self.drops_name == other.drops_name && (is_identical || self.pairs().eq(other.pairs()))
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -80,9 +111,8 @@ impl Column {
 #[derive(Default, Debug)]
 pub(crate) struct Columns {
     pub(crate) list: Vec<Column>,
-    /// A key begins with the hash of its labels, which is faster to compare. Unlike in a hash table, labels
-    /// that were chosen to collide cannot make a lookup linear.
-    positions: BTreeMap<(u64, LabelSet, bool), usize>,
+    index: Index,
+    key: Key,
 }
 
 impl Columns {
@@ -93,26 +123,25 @@ impl Columns {
         mut column: Column,
         both: impl Fn(f64, f64) -> Option<f64>,
     ) -> Result<usize, Error> {
-        column.drops_name = column.drops_name && column.labels.contains_key(NAME_LABEL);
-        let hash = FixedState::default().hash_one(&column.labels);
-        let key = (hash, column.labels.clone(), column.drops_name);
-        let earlier = match self.positions.entry(key) {
-            Entry::Occupied(entry) => &mut self.list[*entry.get()],
-            Entry::Vacant(entry) => {
-                let bytes = column.memory_bytes();
-                entry.insert(self.list.len());
-                self.list.push(column);
-                return Ok(bytes);
-            }
+        column.check_name_drop();
+        self.key.set(column.pairs());
+        self.key.push_flag(column.drops_name);
+        let is_at = |position: usize| self.list[position].is_same_series(&column);
+        let position = self.index.find_or_add(&self.key, self.list.len(), is_at);
+        let Some(earlier) = self.list.get_mut(position) else {
+            let bytes = column.memory_bytes();
+            self.list.push(column);
+            return Ok(bytes);
         };
 
         if earlier.unit != column.unit {
             earlier.unit = Unit::None;
         }
+        let slots = &mut *earlier.values;
         for (step, value) in column.present() {
-            let slot = &mut earlier.values[step];
+            let slot = &mut slots[step];
             *slot = if is_present(*slot) {
-                both(*slot, value).ok_or_else(|| duplicate(&column.labels))?
+                both(*slot, value).ok_or_else(|| duplicate(&column.pairs().collect()))?
             } else {
                 value
             };
@@ -158,73 +187,6 @@ impl<'a> Table<'a> {
             sink(column)?;
         }
         Ok(())
-    }
-}
-
-/// Values of type `T` by group, in the order of arrival, whose memory counts against a budget.
-pub(crate) struct Groups<'a, T> {
-    pub(crate) list: Vec<(LabelSet, T)>,
-    /// The labels of a series that decide its group, or `None` for all.
-    grouping: Option<&'a Grouping>,
-    positions: BTreeMap<Box<[u8]>, usize>,
-    /// The key in `positions` that was last looked up. Finding a group allocates nothing.
-    key: Vec<u8>,
-    pub(crate) held: Held<'a>,
-}
-
-impl<'a, T> Groups<'a, T> {
-    pub(crate) fn new(grouping: Option<&'a Grouping>, budget: &'a dyn Budget) -> Groups<'a, T> {
-        Groups {
-            list: Vec::new(),
-            grouping,
-            positions: BTreeMap::new(),
-            key: Vec::new(),
-            held: Held::new(budget),
-        }
-    }
-
-    /// Returns the value for the group of a series. If it is new, `create` makes one that uses `bytes` of heap.
-    pub(crate) fn entry(
-        &mut self,
-        labels: &LabelSet,
-        bytes: usize,
-        create: impl FnOnce() -> T,
-    ) -> Result<&mut T, Error> {
-        let position = self.position(labels).unwrap_or(self.list.len());
-        if position == self.list.len() {
-            let mut labels = labels.clone();
-            labels.retain(|name, _| self.keeps(name));
-            let fixed = size_of::<T>() + ENTRY_BYTES + labels.memory_bytes() + self.key.len();
-            self.held.grow(fixed + bytes)?;
-            self.positions.insert(self.key.as_slice().into(), position);
-            self.list.push((labels, create()));
-        }
-        Ok(&mut self.list[position].1)
-    }
-
-    /// Returns the labels and the value of the group of a series.
-    pub(crate) fn get_mut(&mut self, labels: &LabelSet) -> Option<&mut (LabelSet, T)> {
-        let position = self.position(labels)?;
-        Some(&mut self.list[position])
-    }
-
-    fn keeps(&self, label: &str) -> bool {
-        self.grouping.is_none_or(|grouping| grouping.keeps(label))
-    }
-
-    fn position(&mut self, labels: &LabelSet) -> Option<usize> {
-        /// No text contains this byte.
-        const END: u8 = 0xff;
-        self.key.clear();
-        for (name, value) in labels {
-            if self.keeps(name) {
-                for text in [name, value] {
-                    self.key.extend_from_slice(text.as_bytes());
-                    self.key.push(END);
-                }
-            }
-        }
-        self.positions.get(self.key.as_slice()).copied()
     }
 }
 

@@ -33,6 +33,8 @@ mod eval;
 mod formula;
 mod functions;
 mod grid;
+mod groups;
+mod index;
 mod labels;
 mod memory;
 mod mistakes;
@@ -40,13 +42,14 @@ mod monotonic;
 pub mod notation;
 mod operator;
 mod parse;
+mod per_step;
 mod print;
 mod query;
 mod reads;
 mod storage;
 mod value_type;
 
-pub use answer::{Answer, Notes, Series, Value};
+pub use answer::{Answer, Notes, Reading, Series, Value};
 pub use ast::function_names;
 pub use budget::{Budget, FixedBudget};
 pub use buffer::Buffer;
@@ -57,7 +60,7 @@ pub use print::format_duration;
 pub use query::plan::{Combine, Combiner, Part, Partial, Plan};
 pub use query::{Missing, Query};
 pub use storage::{
-    Detail, LOOKBACK, LOOKBACK_MAX, Read, Rollup, Sample, Storage, StoredSeries, Visitor,
-    matches_series, series_labels,
+    Borrower, Detail, LOOKBACK, LOOKBACK_MAX, Read, Rollup, Sample, SeriesView, Storage,
+    StoredSeries, Visitor, matches_series, series_labels,
 };
 pub use value_type::ValueType;

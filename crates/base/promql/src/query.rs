@@ -7,7 +7,7 @@ use crate::eval::Evaluator;
 use crate::functions::{Body, Special};
 use crate::monotonic;
 use crate::parse::{parse, syntax_with_hint, whole_selector};
-use crate::{Answer, Budget, Error, Grid, Plan, Read, Storage, ValueType, reads};
+use crate::{Answer, Budget, Error, Grid, Millis, Plan, Read, Reading, Storage, ValueType, reads};
 use peermon_model::Selector;
 use peermon_model::names::{INSTANCE, aliases, resolve_alias};
 use serde::{Deserialize, Serialize};
@@ -343,6 +343,22 @@ impl Query {
         Evaluator::new(storage, budget).answer(&*self.pinned(grid)?, grid)
     }
 
+    /// Evaluates a vector or a scalar at one time, and returns its series in no particular order, without notes. For a
+    /// large result, that takes far less time than [`Query::evaluate`].
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Query::evaluate`], and [`Error::Evaluation`] if the query has another type.
+    pub fn readings(
+        &self,
+        time: Millis,
+        storage: &dyn Storage,
+        budget: &dyn Budget,
+    ) -> Result<Vec<Reading>, Error> {
+        let grid = Grid::instant(time)?;
+        Evaluator::new(storage, budget).readings(&*self.pinned(grid)?, grid)
+    }
+
     /// Divides the query into parts that the nodes evaluate, and what remains.
     ///
     /// # Errors
@@ -395,7 +411,6 @@ fn empty_because<'a>(expr: &'a Expr, is_empty: &dyn Fn(&Selector) -> bool) -> Ve
         }
         _ => expr
             .children()
-            .into_iter()
             .flat_map(|child| empty_because(child, is_empty))
             .collect(),
     }

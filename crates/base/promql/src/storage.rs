@@ -18,6 +18,9 @@ const SLOW_INTERVAL: Millis = LOOKBACK * 9 / 10;
 /// Receives the series of a [`Read`].
 pub type Visitor<'a> = dyn FnMut(StoredSeries) -> Result<(), Error> + 'a;
 
+/// Receives the series of a [`Read`], and keeps none of them.
+pub type Borrower<'a> = dyn FnMut(SeriesView<'_>) -> Result<(), Error> + 'a;
+
 /// A source of samples.
 pub trait Storage {
     /// Passes each matching series to `visit` once, in any order.
@@ -30,6 +33,16 @@ pub trait Storage {
     ///
     /// Returns the first error of `visit`, or its own.
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error>;
+
+    /// Like [`Storage::select`], but leaves the samples where they are. The engine reads through this, so a storage
+    /// that has its samples in arrays can spare the copies.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Storage::select`].
+    fn lend(&self, read: &Read, visit: &mut Borrower<'_>) -> Result<(), Error> {
+        self.select(read, &mut |series| visit(series.view()))
+    }
 }
 
 /// The samples that one selector of a query needs.
@@ -99,6 +112,18 @@ pub struct StoredSeries {
     pub rollups: Vec<Rollup>,
 }
 
+/// A [`StoredSeries`] whose labels and samples are borrowed.
+#[derive(Clone, Copy, Debug)]
+pub struct SeriesView<'a> {
+    pub(crate) labels: &'a LabelSet,
+    pub(crate) unit: Unit,
+    pub(crate) lookback: Millis,
+    pub(crate) slowest_interval: Millis,
+    pub(crate) samples: &'a [Sample],
+    /// They are no more than the samples.
+    pub(crate) rollups: &'a [Rollup],
+}
+
 impl StoredSeries {
     /// Creates a series without rollups or a unit.
     pub fn new(labels: LabelSet, samples: Vec<Sample>) -> StoredSeries {
@@ -145,23 +170,45 @@ impl StoredSeries {
         } else {
             series.samples.extend(samples.skip(overlap));
         }
-        series.lookback = series.usual_lookback();
+        series.lookback = series.view().usual_lookback();
         series
     }
 
     /// Sets what follows from the description of the series.
     pub fn described_by(mut self, series: &Series) -> StoredSeries {
-        // A copy has only its author as the producer.
-        let is_copy = matches!(series.producer, Some(Principal::Peer(_)));
-        if series.is_from_host() || (is_copy && series.key.label(JOB) == NODE_JOB) {
-            self.slowest_interval = HOST_INTERVAL;
-        }
+        self.slowest_interval = slowest_interval(series).unwrap_or(self.slowest_interval);
         self.unit = series.unit;
         self
     }
 
-    fn usual_lookback(&self) -> Millis {
-        let samples = &self.samples;
+    pub(crate) fn view(&self) -> SeriesView<'_> {
+        SeriesView {
+            labels: &self.labels,
+            unit: self.unit,
+            lookback: self.lookback,
+            slowest_interval: self.slowest_interval,
+            samples: &self.samples,
+            rollups: &self.rollups[..self.rollups.len().min(self.samples.len())],
+        }
+    }
+}
+
+impl<'a> SeriesView<'a> {
+    /// Creates a series without rollups or a unit.
+    pub(crate) fn new(labels: &'a LabelSet, samples: &'a [Sample]) -> SeriesView<'a> {
+        SeriesView {
+            labels,
+            unit: Unit::None,
+            lookback: LOOKBACK,
+            slowest_interval: 0,
+            samples,
+            rollups: &[],
+        }
+    }
+
+    /// Returns the lookback that follows from the intervals of the samples.
+    pub(crate) fn usual_lookback(&self) -> Millis {
+        let samples = self.samples;
         let (Some(first), Some(last)) = (samples.first(), samples.last()) else {
             return LOOKBACK;
         };
@@ -214,6 +261,14 @@ impl StoredSeries {
             .max()
             .unwrap_or_default()
     }
+}
+
+/// Returns the [`StoredSeries::slowest_interval`] of a series whose interval varies.
+pub(crate) fn slowest_interval(series: &Series) -> Option<Millis> {
+    // A copy has only its author as the producer.
+    let is_copy = matches!(series.producer, Some(Principal::Peer(_)));
+    let is_of_host = series.is_from_host() || (is_copy && series.key.label(JOB) == NODE_JOB);
+    is_of_host.then_some(HOST_INTERVAL)
 }
 
 /// Returns the labels that queries see: those of the series, and those of its node that the series

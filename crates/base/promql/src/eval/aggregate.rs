@@ -1,18 +1,20 @@
 //! Aggregation operators.
 
-use super::{Evaluator, Sink, wrong_type};
+use super::{Evaluator, Name, Sink, wrong_type};
 use crate::ast::{Aggregate, Aggregator, Expr, Grouping};
-use crate::column::{ABSENT, Column, Groups, is_present};
+use crate::column::{ABSENT, Column, is_present};
 use crate::functions::statistics::{self, Count, Max, Mean, Min, Statistic, Sum, Variance};
+use crate::groups::Groups;
+use crate::per_step::PerStep;
 use crate::print::format_number;
 use crate::{Error, Grid};
-use peermon_model::Unit;
+use peermon_model::{LabelSet, Unit};
 
 /// The state of one group of a statistic.
 struct Folded<S> {
     drops_name: bool,
     unit: Unit,
-    steps: Vec<Option<S>>,
+    steps: PerStep<Option<S>>,
 }
 
 impl Evaluator<'_> {
@@ -67,18 +69,20 @@ impl Evaluator<'_> {
     ) -> Result<(), Error> {
         let bytes = size_of::<Option<S>>() * grid.steps();
         let mut groups = Groups::new(Some(&aggregate.grouping), self.budget);
-        self.vector(&aggregate.expr, grid, &mut |column| {
+        let name = Name::to_group(&aggregate.grouping);
+        self.stream(&aggregate.expr, grid, name, &mut |column| {
             let group = groups.entry(&column.labels, bytes, || Folded {
                 drops_name: false,
                 unit: column.unit,
-                steps: vec![None::<S>; grid.steps()],
+                steps: PerStep::filled(None::<S>, grid.steps()),
             })?;
             group.drops_name |= column.drops_name;
             if group.unit != column.unit {
                 group.unit = Unit::None;
             }
+            let steps = &mut *group.steps;
             for (step, value) in column.present() {
-                group.steps[step].get_or_insert_default().add(value);
+                steps[step].get_or_insert_default().add(value);
             }
             Ok(())
         })?;
@@ -89,10 +93,9 @@ impl Evaluator<'_> {
             let values = values.collect();
             groups.held.shrink(bytes);
             sink(Column {
-                labels,
                 drops_name: group.drops_name,
                 unit: group.unit,
-                values,
+                ..Column::new(labels, values)
             })?;
         }
         Ok(())
@@ -117,7 +120,8 @@ impl Evaluator<'_> {
                 self.budget.spend(super::SERIES_WORK)?;
                 let mut labels = column.labels.clone();
                 labels.insert(label, &format_number(value));
-                let count = &mut groups.entry(&labels, 8 * steps, || vec![ABSENT; steps])?[step];
+                let count =
+                    &mut groups.entry(&labels, 8 * steps, || PerStep::filled(ABSENT, steps))?[step];
                 *count = if is_present(*count) {
                     *count + 1.0
                 } else {
@@ -156,7 +160,7 @@ impl Evaluator<'_> {
             sink(Column {
                 drops_name: columns.iter().any(|column| column.drops_name),
                 unit: columns[0].unit,
-                ..Column::new(labels, results)
+                ..Column::new(labels, PerStep::Any(results))
             })?;
         }
         Ok(())
@@ -215,7 +219,7 @@ impl Evaluator<'_> {
         &'s self,
         aggregate: &'s Aggregate,
         grid: Grid,
-    ) -> Result<Groups<'s, Vec<Column>>, Error> {
+    ) -> Result<Groups<'s, (LabelSet, Vec<Column>)>, Error> {
         let mut groups = Groups::new(Some(&aggregate.grouping), self.budget);
         self.vector(&aggregate.expr, grid, &mut |column| {
             groups.held.grow(column.memory_bytes())?;

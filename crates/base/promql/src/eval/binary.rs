@@ -1,19 +1,25 @@
 //! Binary operators and vector matching.
 
-use super::{Evaluator, Sink};
+use super::{Evaluator, Name, Sink};
 use crate::ast::{Binary, Expr, Grouping, Operator, Side};
-use crate::column::{ABSENT, Column, Groups, Table, describe, is_present};
-use crate::{Error, Grid, labels};
-use peermon_model::names::NAME_LABEL;
+use crate::column::{Column, Table, describe, is_present};
+use crate::groups::Groups;
+use crate::per_step::PerStep;
+use crate::{Error, Grid};
 use peermon_model::{LabelSet, Unit};
+use std::iter::once;
 
-/// The series of the "one" side of a join that have the same matching labels.
+/// The series of the "one" side of a join that have the same matching labels. They can differ in other labels, but no
+/// two may have a value at the same step.
 struct Partners {
-    /// They can differ in other labels, but no two may have a value at the same step.
-    columns: Vec<Column>,
+    earlier: Vec<Column>,
+    last: Column,
     /// The steps that already have a result, which a one-to-one join must not repeat.
-    is_used: Vec<bool>,
+    is_used: PerStep<bool>,
 }
+
+/// The steps at which each group has a value.
+type Marks<'a> = Groups<'a, PerStep<bool>>;
 
 impl Evaluator<'_> {
     pub(super) fn binary(
@@ -40,9 +46,10 @@ impl Evaluator<'_> {
     ) -> Result<(), Error> {
         let (vector, scalar) = binary.sides(vector_side);
         let scalars = self.scalar(scalar, grid)?;
-        self.vector(vector, grid, &mut |mut column| {
+        let scalars = &*scalars.values;
+        self.stream(vector, grid, Name::MayBeHidden, &mut |mut column| {
             column.update(|step, value| {
-                let result = binary.combine(vector_side, value, scalars.values[step])?;
+                let result = binary.combine(vector_side, value, scalars[step])?;
                 Some(if binary.filters() { value } else { result })
             });
             column.drops_name |= !binary.filters();
@@ -61,36 +68,62 @@ impl Evaluator<'_> {
         let many_side = binary.many.as_ref().map_or(Side::Left, |(side, _)| *side);
         let (many, one) = binary.sides(many_side);
 
-        let mut groups = Groups::new(Some(&binary.matching), self.budget);
-        self.vector(one, grid, &mut |column| {
+        let name = Name::to_group(&binary.matching);
+        let mut groups = Groups::<Partners>::new(Some(&binary.matching), self.budget);
+        self.stream(one, grid, name, &mut |column| {
             groups.held.grow(column.memory_bytes())?;
-            let partners = groups.entry(&column.labels, steps, || {
-                let columns = Vec::new();
-                let is_used = vec![false; steps];
-                Partners { columns, is_used }
-            })?;
-            partners.columns.push(column);
+            let position = groups.place(&column.labels, steps)?;
+            match groups.list.get_mut(position) {
+                Some(Partners { earlier, last, .. }) => {
+                    earlier.push(std::mem::replace(last, column));
+                }
+                None => groups.list.push(Partners {
+                    earlier: Vec::new(),
+                    last: column,
+                    is_used: PerStep::filled(false, steps),
+                }),
+            }
             Ok(())
         })?;
 
+        // Each group then has at most one result, which keeps the labels of the group.
+        let are_distinct = steps == 1 && binary.many.is_none() && name == Name::MayBeHidden;
         let mut results = Table::new(self.budget);
-        self.vector(many, grid, &mut |column| {
-            let Some((signature, partners)) = groups.get_mut(&column.labels) else {
+        self.stream(many, grid, name, &mut |column| {
+            let Some(partners) = groups.get_mut(&column.labels) else {
                 return Ok(());
             };
-            self.budget.spend(partners.columns.len() * steps)?;
-            check_partners(&column, &partners.columns, signature, many_side)?;
-
-            for partner in &partners.columns {
-                let result = binary.join(many_side, &column, partner);
-                for (step, _) in result.present().filter(|_| binary.many.is_none()) {
-                    if std::mem::replace(&mut partners.is_used[step], true) {
-                        return Err(several_matches(Side::Left, signature));
-                    }
-                }
-                results.add(result)?;
+            self.budget.spend((partners.earlier.len() + 1) * steps)?;
+            let clash =
+                |side| several_matches(side, &binary.matching.select(&partners.last.labels));
+            if partners.overlap_in(&column) {
+                return Err(match many_side {
+                    Side::Left => clash(Side::Right),
+                    Side::Right => clash(Side::Left),
+                });
             }
-            Ok(())
+
+            let is_used = &mut *partners.is_used;
+            let mut add = |column: Column, partner: &Column| {
+                let Some(result) = binary.join(many_side, column, partner) else {
+                    return Ok(());
+                };
+                let mut uses = result.present().map(|(step, _)| step);
+                if binary.many.is_none()
+                    && uses.any(|step| std::mem::replace(&mut is_used[step], true))
+                {
+                    return Err(clash(Side::Left));
+                }
+                drop(uses);
+                match are_distinct {
+                    true => sink(result),
+                    false => results.add(result),
+                }
+            };
+            for partner in &partners.earlier {
+                add(column.clone(), partner)?;
+            }
+            add(column, &partners.last)
         })?;
         drop(groups);
         results.drain(sink)
@@ -98,9 +131,12 @@ impl Evaluator<'_> {
 
     /// Evaluates `and` or `unless`.
     fn filter(&self, binary: &Binary, grid: Grid, sink: &mut Sink<'_>) -> Result<(), Error> {
-        let mut right = Groups::new(Some(&binary.matching), self.budget);
-        self.vector(&binary.right, grid, &mut |column| mark(&mut right, &column))?;
-        self.vector(&binary.left, grid, &mut |mut column| {
+        let name = Name::to_group(&binary.matching);
+        let mut right = Marks::new(Some(&binary.matching), self.budget);
+        self.stream(&binary.right, grid, name, &mut |column| {
+            mark(&mut right, &column)
+        })?;
+        self.stream(&binary.left, grid, name, &mut |mut column| {
             let is_wanted = binary.operator == Operator::And;
             mask(&mut right, &mut column, is_wanted);
             sink(column)
@@ -108,13 +144,14 @@ impl Evaluator<'_> {
     }
 
     fn union(&self, binary: &Binary, grid: Grid, sink: &mut Sink<'_>) -> Result<(), Error> {
-        let mut left = Groups::new(Some(&binary.matching), self.budget);
+        let name = Name::to_group(&binary.matching);
+        let mut left = Marks::new(Some(&binary.matching), self.budget);
         let mut results = Table::new(self.budget);
-        self.vector(&binary.left, grid, &mut |column| {
+        self.stream(&binary.left, grid, name, &mut |column| {
             mark(&mut left, &column)?;
             results.add(column)
         })?;
-        self.vector(&binary.right, grid, &mut |mut column| {
+        self.stream(&binary.right, grid, name, &mut |mut column| {
             mask(&mut left, &mut column, false);
             results.add(column)
         })?;
@@ -123,40 +160,33 @@ impl Evaluator<'_> {
 }
 
 /// Records the steps at which the group of `column` has a value.
-fn mark(groups: &mut Groups<'_, Vec<bool>>, column: &Column) -> Result<(), Error> {
+fn mark(groups: &mut Marks<'_>, column: &Column) -> Result<(), Error> {
     let steps = column.values.len();
-    let marks = groups.entry(&column.labels, steps, || vec![false; steps])?;
+    let position = groups.place(&column.labels, steps)?;
+    if position == groups.list.len() {
+        groups.list.push(PerStep::filled(false, steps));
+    }
+    let marks = &mut *groups.list[position];
     column.present().for_each(|(step, _)| marks[step] = true);
     Ok(())
 }
 
 /// Keeps the values at the steps that [`mark`] recorded for the group, or at the other steps.
-fn mask(groups: &mut Groups<'_, Vec<bool>>, column: &mut Column, keeps_marked: bool) {
-    let marks = groups.get_mut(&column.labels);
-    let is_marked = |step: usize| marks.as_ref().is_some_and(|(_, marks)| marks[step]);
+fn mask(groups: &mut Marks<'_>, column: &mut Column, keeps_marked: bool) {
+    let marks = groups.get_mut(&column.labels).map(|marks| &**marks);
+    let is_marked = |step: usize| marks.is_some_and(|marks| marks[step]);
     column.update(|step, value| (is_marked(step) == keeps_marked).then_some(value));
 }
 
-/// Fails if `column` has more than one partner at any step.
-fn check_partners(
-    column: &Column,
-    partners: &[Column],
-    signature: &LabelSet,
-    many_side: Side,
-) -> Result<(), Error> {
-    let count = |step: usize| {
-        partners
-            .iter()
-            .filter(|p| is_present(p.values[step]))
-            .count()
-    };
-    if partners.len() == 1 || column.present().all(|(step, _)| count(step) <= 1) {
-        return Ok(());
+impl Partners {
+    /// Returns whether `column` has more than one partner at any step.
+    fn overlap_in(&self, column: &Column) -> bool {
+        let count = |step: usize| {
+            let all = self.earlier.iter().chain(once(&self.last));
+            all.filter(|one| is_present(one.values[step])).count()
+        };
+        !self.earlier.is_empty() && column.present().any(|(step, _)| count(step) > 1)
     }
-    Err(match many_side {
-        Side::Left => several_matches(Side::Right, signature),
-        Side::Right => several_matches(Side::Left, signature),
-    })
 }
 
 fn several_matches(side: Side, signature: &LabelSet) -> Error {
@@ -197,36 +227,44 @@ impl Binary {
         }
     }
 
-    /// Combines `column`, which is on `side`, with a matching series.
-    fn join(&self, side: Side, column: &Column, partner: &Column) -> Column {
-        let pairs = column.values.iter().zip(&partner.values);
-        let values = pairs.map(|(&value, &other)| {
-            let has_both = is_present(value) && is_present(other);
-            let result = has_both.then(|| self.combine(side, value, other));
-            result.flatten().unwrap_or(ABSENT)
+    /// Combines `column`, which is on `side`, with a matching series. Returns `None` if no step has a result.
+    fn join(&self, side: Side, mut column: Column, partner: &Column) -> Option<Column> {
+        let others = &*partner.values;
+        column.update(|step, value| {
+            let other = Some(others[step]).filter(|other| is_present(*other))?;
+            self.combine(side, value, other)
         });
-
-        let keeps = |name: &str| match (name, &self.many, &self.matching) {
-            (NAME_LABEL, ..) if !self.operator.is_comparison() => false,
-            (_, Some(_), _) => true,
-            (_, None, Grouping::Only(_)) => self.matching.keeps(name),
-            (_, None, Grouping::Except(names)) => names.iter().all(|ignored| ignored != name),
-        };
-        let mut labels = column.labels.clone();
-        labels.retain(|name, _| keeps(name));
-        for name in self.many.iter().flat_map(|(_, names)| names) {
-            let value = partner.labels.get(name).unwrap_or_default();
-            labels::set(&mut labels, name, value);
+        if column.is_empty() {
+            return None;
         }
 
-        Column {
-            labels,
-            drops_name: column.drops_name || self.returns_bool,
-            unit: match side {
-                Side::Left => self.unit(column.unit, partner.unit),
-                Side::Right => self.unit(partner.unit, column.unit),
-            },
-            values: values.collect(),
+        self.join_labels(&mut column, partner);
+        column.drops_name |= self.returns_bool;
+        column.check_name_drop();
+        column.unit = match side {
+            Side::Left => self.unit(column.unit, partner.unit),
+            Side::Right => self.unit(partner.unit, column.unit),
+        };
+        Some(column)
+    }
+
+    /// Gives `column` the labels of its result with `partner`.
+    fn join_labels(&self, column: &mut Column, partner: &Column) {
+        column.hides_name |= !self.operator.is_comparison();
+        match (&self.many, &self.matching) {
+            (Some((_, names)), _) | (None, Grouping::Except(names)) if names.is_empty() => {}
+            (Some((_, copied)), _) => {
+                let is_copied = |name: &str| copied.iter().any(|one| one == name);
+                let own = column.pairs().filter(|(name, _)| !is_copied(name));
+                let others = partner.pairs();
+                let others = others.filter(|(name, value)| is_copied(name) && !value.is_empty());
+                column.labels = own.chain(others).collect();
+                column.hides_name = false;
+            }
+            (None, Grouping::Only(_)) => column.retain_labels(|name| self.matching.keeps(name)),
+            (None, Grouping::Except(ignored)) => {
+                column.retain_labels(|name| ignored.iter().all(|one| one != name));
+            }
         }
     }
 

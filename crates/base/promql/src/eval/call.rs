@@ -1,12 +1,14 @@
 //! Calls of functions that return a vector.
 
 use super::select::Field;
-use super::{Evaluator, Sink, seconds};
+use super::{Evaluator, Name, Sink, seconds};
 use crate::ast::Expr;
 use crate::budget::Held;
-use crate::column::{ABSENT, Column, Groups, Table, describe, is_present};
+use crate::column::{ABSENT, Column, Table, describe, is_present};
 use crate::functions::histogram::{self, Bucket};
 use crate::functions::{Body, Function, PRESENT_OVER_TIME, Special, statistics};
+use crate::groups::Groups;
+use crate::per_step::PerStep;
 use crate::{Error, Grid, labels};
 use jiff::civil::DateTime;
 use peermon_model::names::NAME_LABEL;
@@ -14,6 +16,9 @@ use peermon_model::{LabelSet, Timestamp, Unit};
 
 /// The label that holds the upper bound of a bucket.
 const BOUND_LABEL: &str = "le";
+
+/// The series of one histogram, with their bounds.
+type Buckets = Vec<(f64, Column)>;
 
 impl Evaluator<'_> {
     pub(super) fn call(
@@ -24,11 +29,13 @@ impl Evaluator<'_> {
         sink: &mut Sink<'_>,
     ) -> Result<(), Error> {
         match function.body {
-            Body::Map(apply, unit) => self.vector(&arguments[0], grid, &mut |mut column| {
-                column.update(|_, value| Some(apply(value)));
-                let unit = unit(column.unit);
-                sink(derived(column, unit))
-            }),
+            Body::Map(apply, unit) => {
+                self.stream(&arguments[0], grid, Name::MayBeHidden, &mut |mut column| {
+                    column.update(|_, value| Some(apply(value)));
+                    let unit = unit(column.unit);
+                    sink(derived(column, unit))
+                })
+            }
             Body::Bounded(apply) => self.bounded(apply, arguments, grid, sink),
             Body::Date(part) => self.date(part, arguments.first(), grid, sink),
             Body::Window(_) => self.windows(function, arguments, grid, sink),
@@ -87,7 +94,7 @@ impl Evaluator<'_> {
         let scalars = arguments[1..].iter().map(|expr| self.scalar(expr, grid));
         let scalars = scalars.collect::<Result<Vec<_>, _>>()?;
         let mut bounds = Vec::new();
-        self.vector(&arguments[0], grid, &mut |mut column| {
+        self.stream(&arguments[0], grid, Name::MayBeHidden, &mut |mut column| {
             column.update(|step, value| {
                 bounds.clear();
                 bounds.extend(scalars.iter().map(|scalar| scalar.values[step]));
@@ -137,7 +144,7 @@ impl Evaluator<'_> {
         grid: Grid,
         sink: &mut Sink<'_>,
     ) -> Result<(), Error> {
-        let mut values = vec![1.0; grid.steps()];
+        let mut values = PerStep::filled(1.0, grid.steps());
         let mark = &mut |column: Column| {
             column.present().for_each(|(step, _)| values[step] = ABSENT);
             Ok(())
@@ -243,7 +250,7 @@ impl Evaluator<'_> {
         &self,
         expr: &Expr,
         grid: Grid,
-    ) -> Result<Groups<'_, Vec<(f64, Column)>>, Error> {
+    ) -> Result<Groups<'_, (LabelSet, Buckets)>, Error> {
         let mut groups = Groups::new(None, self.budget);
         self.vector(expr, grid, &mut |column| {
             let mut labels = column.labels.clone();

@@ -10,12 +10,16 @@ mod edges;
 mod rollups;
 mod select;
 
-use crate::ast::{Aggregator, Expr};
+use crate::ast::{Aggregator, Expr, Grouping};
 use crate::budget::Held;
 use crate::column::{Column, Table};
 use crate::functions::Special;
-use crate::{Answer, Budget, Error, Grid, Notes, Sample, Series, Storage, Value, ValueType};
+use crate::per_step::PerStep;
+use crate::{
+    Answer, Budget, Error, Grid, Notes, Reading, Sample, Series, Storage, Value, ValueType,
+};
 use peermon_model::LabelSet;
+use peermon_model::names::NAME_LABEL;
 use select::Field;
 use std::cell::{Cell, RefCell};
 
@@ -26,6 +30,25 @@ const UNCHECKED_LABEL_BYTES: usize = LabelSet::BYTES_MAX / 64;
 
 /// Receives the series of a vector.
 pub(crate) type Sink<'a> = dyn FnMut(Column) -> Result<(), Error> + 'a;
+
+/// What a [`Sink`] needs of the `__name__` in the labels of its columns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Name {
+    /// It is there only if the column has it.
+    Exact,
+    /// The sink ignores it, or allows for [`Column::hides_name`].
+    MayBeHidden,
+}
+
+impl Name {
+    /// Returns what is needed to find the group of a column.
+    fn to_group(grouping: &Grouping) -> Name {
+        match grouping.keeps(NAME_LABEL) {
+            true => Name::Exact,
+            false => Name::MayBeHidden,
+        }
+    }
+}
 
 pub(crate) struct Evaluator<'a> {
     storage: &'a dyn Storage,
@@ -77,7 +100,7 @@ impl<'a> Evaluator<'a> {
             }),
             ValueType::Scalar => {
                 let column = Column::new(LabelSet::new(), self.scalar(expr, grid)?.values);
-                Value::Matrix(vec![self.result(&column, grid)?])
+                Value::Matrix(vec![self.result(column, grid)?])
             }
             ValueType::Vector => match self.results(expr, grid)? {
                 series if !is_instant => Value::Matrix(sorted(series)),
@@ -89,27 +112,55 @@ impl<'a> Evaluator<'a> {
         Ok(Answer { value, notes })
     }
 
-    /// Evaluates a vector, and removes the names that its operations dropped.
+    /// Evaluates a whole instant query, and returns only its labels and values, in no particular order.
+    pub(crate) fn readings(self, expr: &Expr, grid: Grid) -> Result<Vec<Reading>, Error> {
+        let reading = |column: Column| {
+            self.budget
+                .reserve(size_of::<Reading>() + column.labels.memory_bytes())?;
+            Ok(Reading {
+                value: column.values[0],
+                labels: column.labels,
+                unit: column.unit,
+            })
+        };
+        if expr.is_scalar() {
+            let values = self.scalar(expr, grid)?.values;
+            return Ok(vec![reading(Column::new(LabelSet::new(), values))?]);
+        }
+        self.collect(expr, grid, reading)
+    }
+
     fn results(&self, expr: &Expr, grid: Grid) -> Result<Vec<Series>, Error> {
+        self.collect(expr, grid, |column| self.result(column, grid))
+    }
+
+    /// Evaluates a vector, removes the names that its operations dropped, and converts each series.
+    fn collect<T>(
+        &self,
+        expr: &Expr,
+        grid: Grid,
+        convert: impl Fn(Column) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Error> {
         let mut table = Table::new(self.budget);
-        self.vector(expr, grid, &mut |mut column| {
+        self.stream(expr, grid, Name::MayBeHidden, &mut |mut column| {
             column.apply_name_drop();
             table.add(column)
         })?;
 
-        let mut results = Vec::new();
-        table.drain(|column| {
-            results.push(self.result(&column, grid)?);
+        let mut results = Vec::with_capacity(table.columns_mut().len());
+        table.drain(|mut column| {
+            column.remove_hidden_name();
+            results.push(convert(column)?);
             Ok(())
         })?;
         Ok(results)
     }
 
-    fn result(&self, column: &Column, grid: Grid) -> Result<Series, Error> {
+    fn result(&self, column: Column, grid: Grid) -> Result<Series, Error> {
         self.keep(Series {
-            labels: column.labels.clone(),
+            samples: samples(&column, grid),
+            labels: column.labels,
             unit: column.unit,
-            samples: samples(column, grid),
         })
     }
 
@@ -123,27 +174,43 @@ impl<'a> Evaluator<'a> {
 
     /// Passes each series of a vector that has any value to `sink`.
     pub(crate) fn vector(&self, expr: &Expr, grid: Grid, sink: &mut Sink<'_>) -> Result<(), Error> {
+        self.stream(expr, grid, Name::Exact, sink)
+    }
+
+    /// Like [`Evaluator::vector`], for a sink that may not need a hidden name to be removed.
+    fn stream(
+        &self,
+        expr: &Expr,
+        grid: Grid,
+        name: Name,
+        sink: &mut Sink<'_>,
+    ) -> Result<(), Error> {
         let mut in_transit = Held::new(self.budget);
         in_transit.grow(8 * grid.steps())?;
-        let sink = &mut |column: Column| {
+        let sink = &mut |mut column: Column| {
             self.budget.spend(SERIES_WORK + column.values.len())?;
             if column.is_empty() {
                 return Ok(());
             }
             // Every function, join and aggregation passes its results through here.
             if column.labels.memory_bytes() > UNCHECKED_LABEL_BYTES {
-                LabelSet::check(&column.labels)?;
+                LabelSet::check(column.pairs())?;
+            }
+            if name == Name::Exact {
+                column.remove_hidden_name();
             }
             sink(column)
         };
 
         match expr {
             Expr::Instant(selection) => self.instant(selection, grid, Field::Value, sink),
-            Expr::Negate(inner) => self.vector(inner, grid, &mut |mut column| {
-                column.update(|_, value| Some(-value));
-                column.drops_name = true;
-                sink(column)
-            }),
+            Expr::Negate(inner) => {
+                self.stream(inner, grid, Name::MayBeHidden, &mut |mut column| {
+                    column.update(|_, value| Some(-value));
+                    column.drops_name = true;
+                    sink(column)
+                })
+            }
             Expr::Binary(binary) => self.binary(binary, grid, sink),
             Expr::Aggregate(aggregate) => self.aggregate(aggregate, grid, sink),
             Expr::Call(function, arguments) => self.call(function, arguments, grid, sink),
@@ -166,19 +233,19 @@ impl<'a> Evaluator<'a> {
         self.budget.spend(steps)?;
 
         let values = match expr {
-            Expr::Number(value) => vec![*value; steps],
+            Expr::Number(value) => PerStep::filled(*value, steps),
             Expr::Negate(inner) => {
                 let values = self.scalar(inner, grid)?.values;
-                values.into_iter().map(|value| -value).collect()
+                values.iter().map(|value| -value).collect()
             }
             Expr::Binary(binary) => {
                 let left = self.scalar(&binary.left, grid)?;
                 let right = self.scalar(&binary.right, grid)?;
-                let pairs = left.values.iter().zip(&right.values);
+                let pairs = left.values.iter().zip(&*right.values);
                 pairs.map(|(a, b)| binary.operator.apply(*a, *b)).collect()
             }
             Expr::Call(function, _) if function.is(Special::Pi) => {
-                vec![std::f64::consts::PI; steps]
+                PerStep::filled(std::f64::consts::PI, steps)
             }
             Expr::Call(function, _) if function.is(Special::Time) => seconds(grid),
             Expr::Call(function, arguments) if function.is(Special::Scalar) => {
@@ -193,8 +260,8 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Returns the value of a vector at each step where it has exactly one, and otherwise NaN.
-    fn only_value(&self, expr: &Expr, grid: Grid) -> Result<Vec<f64>, Error> {
-        let mut values = vec![f64::NAN; grid.steps()];
+    fn only_value(&self, expr: &Expr, grid: Grid) -> Result<PerStep<f64>, Error> {
+        let mut values = PerStep::filled(f64::NAN, grid.steps());
         let mut is_taken = vec![false; grid.steps()];
         self.vector(expr, grid, &mut |column| {
             for (step, value) in column.present() {
@@ -216,7 +283,7 @@ impl<'a> Evaluator<'a> {
 
 /// The value of a scalar at each step.
 struct Scalar<'a> {
-    values: Vec<f64>,
+    values: PerStep<f64>,
     _held: Held<'a>,
 }
 
@@ -232,7 +299,7 @@ fn samples(column: &Column, grid: Grid) -> Vec<Sample> {
 }
 
 /// Returns the time of each step in seconds.
-fn seconds(grid: Grid) -> Vec<f64> {
+fn seconds(grid: Grid) -> PerStep<f64> {
     grid.times().map(|time| time as f64 / 1000.0).collect()
 }
 

@@ -4,7 +4,7 @@
 //! rollups needs no estimate.
 
 use crate::functions::window::{Estimate, Window};
-use crate::{Detail, Error, Millis, Read, Sample, StoredSeries};
+use crate::{Detail, Error, Millis, Read, Sample, SeriesView};
 use peermon_model::Bucket;
 use std::ops::Range;
 
@@ -25,7 +25,7 @@ impl Clipped {
     /// including `end`.
     pub(super) fn fill(
         &mut self,
-        series: &StoredSeries,
+        series: &SeriesView<'_>,
         indices: Range<usize>,
         (start, end): (Millis, Millis),
         estimate: Estimate,
@@ -62,7 +62,7 @@ pub(super) fn confirm(name: &str, window: &Window<'_>, result: f64) -> bool {
 }
 
 /// Fails if a read within a subquery looks into rollups. The subquery would take their estimates for samples.
-pub(super) fn check_subquery(series: &StoredSeries, read: &Read) -> Result<(), Error> {
+pub(super) fn check_subquery(series: &SeriesView<'_>, read: &Read) -> Result<(), Error> {
     let is_finer = |width: Millis| {
         read.step.is_some_and(|step| step % width != 0)
             || (read.detail == Detail::Window && read.window < width)
@@ -89,7 +89,7 @@ pub(super) fn check_subquery(series: &StoredSeries, read: &Read) -> Result<(), E
 }
 
 /// Returns the error for a `subject` that the rollups of `series` cannot answer.
-pub(super) fn needs_samples(subject: String, series: &StoredSeries) -> Error {
+pub(super) fn needs_samples(subject: String, series: &SeriesView<'_>) -> Error {
     let last = series.rollups.iter().rposition(|rollup| rollup.width > 0);
     let last = last.filter(|index| index + 1 < series.samples.len());
     Error::NeedsSamples {

@@ -7,8 +7,8 @@ use crate::budget::Held;
 use crate::column::{ABSENT, Column, is_present};
 use crate::functions::Function;
 use crate::functions::window::{Estimate, Window, WindowFunction};
-use crate::{Error, Grid, Millis, Read, Sample, Series, StoredSeries, Visitor, reads};
-use peermon_model::LabelSet;
+use crate::per_step::PerStep;
+use crate::{Borrower, Error, Grid, Millis, Read, Rollup, Sample, Series, SeriesView, reads};
 
 /// The work between two checks of the budget within one series.
 const WORK_BATCH: usize = 1 << 18;
@@ -31,16 +31,18 @@ impl Evaluator<'_> {
     ) -> Result<(), Error> {
         let read = reads::instant(selection, grid);
         let is_smoothed = selection.timing.edges == Some(Edges::Smoothed) && field == Field::Value;
-        self.select(&read, &mut |mut series| {
-            if is_smoothed {
-                remove_end_markers(&mut series);
-            }
+        let mut unmarked = Unmarked::default();
+        self.select(&read, &mut |series| {
+            let series = match is_smoothed {
+                true => unmarked.of(series),
+                false => series,
+            };
             let mut position = Position::default();
             let values = grid.times().map(|time| {
                 let time = selection.timing.apply(time);
-                let next = position.advance(&series.samples, time);
+                let next = position.advance(series.samples, time);
                 if is_smoothed && series.rollup(next).is_none() {
-                    return edges::smoothed(&series.samples, time).unwrap_or(ABSENT);
+                    return edges::smoothed(series.samples, time).unwrap_or(ABSENT);
                 }
                 latest(&series, next, time).map_or(ABSENT, |sample| match field {
                     Field::Value => sample.value,
@@ -50,7 +52,7 @@ impl Evaluator<'_> {
             let values = values.collect();
             sink(Column {
                 unit: series.unit,
-                ..Column::new(series.labels, values)
+                ..Column::new(series.labels.clone(), values)
             })
         })
     }
@@ -65,7 +67,7 @@ impl Evaluator<'_> {
     ) -> Result<(), Error> {
         let scalar = arguments.iter().find(|argument| argument.is_scalar());
         let scalar = scalar.map(|expr| self.scalar(expr, grid)).transpose()?;
-        let parameters = scalar.as_ref().map_or(&[][..], |scalar| &scalar.values);
+        let parameters = scalar.as_ref().map_or(&[][..], |scalar| &*scalar.values);
         if function.name == "quantile_over_time" {
             self.check_quantiles(parameters);
         }
@@ -95,10 +97,9 @@ impl Evaluator<'_> {
         self.ranges(input, grid, read, &mut |series, drops_name| {
             let values = self.slide(&slide, &series)?;
             sink(Column {
-                labels: series.labels,
                 drops_name: drops_name || !keeps_name,
                 unit: (body.unit)(series.unit),
-                values,
+                ..Column::new(series.labels.clone(), values)
             })
         })
     }
@@ -114,24 +115,24 @@ impl Evaluator<'_> {
 
         let read = reads::range(selection, *range, grid);
         let mut results = Vec::new();
-        self.ranges(expr, grid, reads::range, &mut |mut series, _| {
-            if !series.rollups.is_empty() {
+        self.ranges(expr, grid, reads::range, &mut |series, _| {
+            let mut samples = if series.rollups.is_empty() {
+                series.samples.to_vec()
+            } else {
                 let buckets = (0..).map_while(|index| series.bucket(index));
-                series.samples = buckets.flat_map(|b| outer_samples(&b)).collect();
-            }
-            series
-                .samples
-                .retain(|sample| (read.start..=read.end).contains(&sample.time));
+                buckets.flat_map(|b| outer_samples(&b)).collect()
+            };
+            samples.retain(|sample| (read.start..=read.end).contains(&sample.time));
             if let Some(modifier) = selection.timing.edges {
                 let end = selection.timing.apply(grid.end());
-                let extended = edges::extend(&series.samples, (end - range, end), modifier, false);
-                series.samples = extended.unwrap_or_default();
+                let extended = edges::extend(&samples, (end - range, end), modifier, false);
+                samples = extended.unwrap_or_default();
             }
-            if !series.samples.is_empty() {
+            if !samples.is_empty() {
                 results.push(self.keep(Series {
-                    labels: series.labels,
+                    labels: series.labels.clone(),
                     unit: series.unit,
-                    samples: series.samples,
+                    samples,
                 })?);
             }
             Ok(())
@@ -146,13 +147,13 @@ impl Evaluator<'_> {
         expr: &Expr,
         grid: Grid,
         read: fn(&Selection, Millis, Grid) -> Read,
-        visit: &mut dyn FnMut(StoredSeries, bool) -> Result<(), Error>,
+        visit: &mut dyn FnMut(SeriesView<'_>, bool) -> Result<(), Error>,
     ) -> Result<(), Error> {
         match expr {
             Expr::Range(selection, range) => {
-                self.select(&read(selection, *range, grid), &mut |mut series| {
-                    remove_end_markers(&mut series);
-                    visit(series, false)
+                let mut unmarked = Unmarked::default();
+                self.select(&read(selection, *range, grid), &mut |series| {
+                    visit(unmarked.of(series), false)
                 })
             }
             Expr::Subquery(subquery) => {
@@ -161,9 +162,11 @@ impl Evaluator<'_> {
                 held.grow(size_of::<Sample>() * inner.steps())?;
                 let was_in_subquery = self.is_in_subquery.replace(true);
                 let result = self.vector(&subquery.expr, inner, &mut |column| {
-                    let mut series = StoredSeries::new(LabelSet::new(), samples(&column, inner));
-                    series.labels = column.labels;
-                    series.unit = column.unit;
+                    let samples = samples(&column, inner);
+                    let series = SeriesView {
+                        unit: column.unit,
+                        ..SeriesView::new(&column.labels, &samples)
+                    };
                     visit(series, column.drops_name)
                 });
                 self.is_in_subquery.set(was_in_subquery);
@@ -173,13 +176,12 @@ impl Evaluator<'_> {
         }
     }
 
-    fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
+    fn select(&self, read: &Read, visit: &mut Borrower<'_>) -> Result<(), Error> {
         if read.end < read.start {
             return Ok(());
         }
-        self.storage.select(read, &mut |mut series| {
+        self.storage.lend(read, &mut |series| {
             self.budget.spend(SERIES_WORK + series.samples.len())?;
-            series.rollups.truncate(series.samples.len());
             if self.is_in_subquery.get() {
                 check_subquery(&series, read)?;
             }
@@ -190,8 +192,8 @@ impl Evaluator<'_> {
         })
     }
 
-    fn slide(&self, slide: &Slide<'_>, series: &StoredSeries) -> Result<Vec<f64>, Error> {
-        let samples = series.samples.as_slice();
+    fn slide(&self, slide: &Slide<'_>, series: &SeriesView<'_>) -> Result<PerStep<f64>, Error> {
+        let samples = series.samples;
         let function = slide.function;
         let mut resets = Vec::new();
         if function.estimate == Estimate::Counter {
@@ -204,11 +206,11 @@ impl Evaluator<'_> {
             || slide.timing.edges.is_some();
 
         let mut clipped = Clipped::default();
-        let mut values = Vec::with_capacity(slide.grid.steps());
+        let mut values = PerStep::filled(ABSENT, slide.grid.steps());
         let mut first = Position::default();
         let mut after = Position::default();
         let mut work = 0;
-        for (step, time) in slide.grid.times().enumerate() {
+        for (step, (value, time)) in values.iter_mut().zip(slide.grid.times()).enumerate() {
             let end = slide.timing.apply(time);
             let start = end - slide.range;
             let inside = first.advance(samples, start)..after.advance(samples, end);
@@ -243,7 +245,7 @@ impl Evaluator<'_> {
             if has_rollups && result.is_some_and(|value| !confirm(slide.name, &window, value)) {
                 return Err(needs_samples(slide.name.into(), series));
             }
-            values.push(result.unwrap_or(ABSENT));
+            *value = result.unwrap_or(ABSENT);
 
             work += if reads_all || has_rollups {
                 inside.len()
@@ -298,7 +300,7 @@ impl Position {
 /// Returns the sample that is the value of a series at `time`. `next` is the first sample after it.
 ///
 /// Within a rollup, that is its first sample, however long ago it was.
-fn latest(series: &StoredSeries, next: usize, time: Millis) -> Option<Sample> {
+fn latest(series: &SeriesView<'_>, next: usize, time: Millis) -> Option<Sample> {
     let sample = match series.rollup(next) {
         Some(rollup) if rollup.first_time <= time => outer_samples(rollup).next(),
         _ => series.samples[..next]
@@ -309,8 +311,32 @@ fn latest(series: &StoredSeries, next: usize, time: Millis) -> Option<Sample> {
     sample.filter(|sample| is_present(sample.value))
 }
 
-fn remove_end_markers(series: &mut StoredSeries) {
-    let mut keeps = series.samples.iter().map(|sample| is_present(sample.value));
-    series.rollups.retain(|_| keeps.next().unwrap_or(false));
-    series.samples.retain(|sample| is_present(sample.value));
+/// Holds the copy of a series from which the end markers were removed.
+#[derive(Default)]
+struct Unmarked {
+    samples: Vec<Sample>,
+    rollups: Vec<Rollup>,
+}
+
+impl Unmarked {
+    /// Returns the series without end markers. Most have none, and are not copied.
+    #[inline]
+    fn of<'a>(&'a mut self, series: SeriesView<'a>) -> SeriesView<'a> {
+        if series.samples.iter().all(|sample| is_present(sample.value)) {
+            return series;
+        }
+        self.samples.clear();
+        self.rollups.clear();
+        for (index, sample) in series.samples.iter().enumerate() {
+            if is_present(sample.value) {
+                self.samples.push(*sample);
+                self.rollups.extend(series.rollups.get(index));
+            }
+        }
+        SeriesView {
+            samples: &self.samples,
+            rollups: &self.rollups,
+            ..series
+        }
+    }
 }

@@ -256,12 +256,10 @@ pub(crate) fn is_per_label(expr: &Expr, label: &str) -> bool {
 
 /// Returns whether the series that `expr` uses are per value of `label`, and its other arguments constant.
 fn has_inputs_per_label(expr: &Expr, label: &str) -> bool {
-    expr.children()
-        .into_iter()
-        .all(|child| match child.value_type() {
-            ValueType::Scalar | ValueType::String => child.selections().is_empty(),
-            ValueType::Vector | ValueType::Matrix => is_per_label(child, label),
-        })
+    expr.children().all(|child| match child.value_type() {
+        ValueType::Scalar | ValueType::String => child.selections().is_empty(),
+        ValueType::Vector | ValueType::Matrix => is_per_label(child, label),
+    })
 }
 
 fn counts_into(aggregate: &Aggregate, label: &str) -> bool {
