@@ -40,6 +40,11 @@ fn pages() -> Result<Vec<Vec<u8>>, peermon_storage::Error> {
     store.append(&samples::points(1));
     store.append_processes(ProcessList::new(0, &Default::default()));
     store.save(0)?;
+    // The pages of later saves have frames.
+    for round in 2..4 {
+        store.append(&samples::points(round));
+        store.save(round.into())?;
+    }
 
     let author = store.summaries()[0].author;
     let mut link = Link::new(false, u64::MAX / 2);
@@ -53,6 +58,7 @@ fn pages() -> Result<Vec<Vec<u8>>, peermon_storage::Error> {
             &Receipt {
                 generation: 0,
                 wanted,
+                reads_frames: true,
             },
         );
         pieces = shipment.pieces;

@@ -7,6 +7,7 @@ use crate::page::{KeyList, PageWriter, Rows, SeriesType};
 use foldhash::fast::RandomState;
 use peermon_model::{Point, Principal, Series, float};
 use peermon_page_log::{Number, PageInfo};
+use peermon_timeseries::frame::Forecast;
 use peermon_timeseries::{Bucket, Buffer, next_time};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -53,6 +54,9 @@ pub(crate) struct Head {
     entries: Vec<Entry>,
     /// For each entry, all that most saves need of it. This is small enough for the CPU's cache.
     latest: Vec<Latest>,
+    /// For the entries that continue from the previous head. They count from the Unix millisecond `origin`.
+    forecasts: Vec<Forecast>,
+    origin: Option<i64>,
     parts: Vec<Part>,
     /// The index of each series by its address, which is unique because its entry keeps it alive.
     by_address: HashMap<usize, u32, RandomState>,
@@ -119,6 +123,8 @@ impl Head {
             first: i64::MAX,
             entries: Vec::new(),
             latest: Vec::new(),
+            forecasts: Vec::new(),
+            origin: None,
             parts: Vec::new(),
             by_address: HashMap::default(),
             next: 0,
@@ -143,6 +149,12 @@ impl Head {
             }
         }
 
+        // The median is near the present even if some series have times of their own.
+        let mut times = Vec::from_iter(self.latest.iter().map(|latest| latest.time));
+        let middle = times.len() / 2;
+        next.origin = (!times.is_empty()).then(|| *times.select_nth_unstable(middle).1);
+
+        let mut samples = Vec::new();
         let mut indices = Vec::with_capacity(self.entries.len());
         for entry in &self.entries {
             let part = &self.parts[usize::from(entry.part)].name;
@@ -155,6 +167,8 @@ impl Head {
                     || *part == self.choose_part(&entry.series, naming));
             indices.push(continues.then(|| {
                 let part = next.part_index(part);
+                let origin = next.origin.unwrap_or_default();
+                next.forecasts.push(entry.forecast(origin, &mut samples));
                 next.add_entry(&entry.series, part, entry.is_own)
             }));
         }
@@ -209,7 +223,14 @@ impl Head {
     /// Writes the samples that a part has from the number `from` on.
     pub(crate) fn write(&mut self, info: PageInfo, from: Number) -> PageWriter {
         let position = self.part_index(&info.part);
-        let list = self.parts[position].update_list(&self.entries, from);
+        let origin = *self.origin.get_or_insert(self.first);
+        let mut samples = Vec::new();
+        let list = self.parts[position].update_list(from, origin, |index| {
+            let entry = &self.entries[index];
+            let inherited = self.forecasts.get(index).copied();
+            let forecast = inherited.unwrap_or_else(|| entry.forecast(origin, &mut samples));
+            (SeriesType::of(&entry.series), forecast)
+        });
         let part = &self.parts[position];
         let read = |index: u32, rows: &mut Rows| {
             rows.clear();
@@ -409,6 +430,15 @@ impl Head {
     }
 }
 
+impl Entry {
+    /// `samples` is scratch space.
+    fn forecast(&self, origin: i64, samples: &mut Vec<(i64, f64)>) -> Forecast {
+        samples.clear();
+        self.buffer.scan(|time, value| samples.push((time, value)));
+        Forecast::new(samples, origin)
+    }
+}
+
 impl Part {
     fn find(&self, key: &[u8]) -> Option<u32> {
         let listed = &self.listed.keys;
@@ -437,18 +467,24 @@ impl Part {
     }
 
     /// Returns the list for the next page. It makes a new one once repeating the keys of the added
-    /// series has cost as much as that does.
-    fn update_list(&mut self, entries: &[Entry], number: Number) -> KeyList {
+    /// series has cost as much as that does. `describe` takes the index of a series.
+    fn update_list(
+        &mut self,
+        number: Number,
+        origin: i64,
+        mut describe: impl FnMut(usize) -> (SeriesType, Forecast),
+    ) -> KeyList {
         if let Some(list) = &self.list
             && self.written_keys + self.added.len() < self.listed.keys.len()
         {
             return list.clone();
         }
         let mut keys = self.all_keys();
-        let series = keys
-            .iter()
-            .map(|(key, index)| (&key[..], SeriesType::of(&entries[*index as usize].series)));
-        let list = KeyList::new(series, number);
+        let series = keys.iter().map(|(key, index)| {
+            let (series_type, forecast) = describe(*index as usize);
+            (&key[..], series_type, forecast)
+        });
+        let list = KeyList::new(series, number, origin);
         self.added = keys.drain(list.key_count()..).collect();
         self.listed = SortedKeys::new(keys);
         self.sorted_added.take();

@@ -2,10 +2,14 @@
 
 use crate::error::{ImportError, Result};
 use crate::page::key::encode_key;
-use crate::page::{Author, NewFile, Page, PageWriter, Rows, SeriesType, digest};
+use crate::page::{
+    Author, NewFile, Page, PageWriter, Rows, SeriesType, digest, is_smaller_as_minutes,
+};
 use peermon_model::names::IMPORT_SOURCE;
 use peermon_model::{Kind, Principal, SeriesKey, Unit};
-use peermon_page_log::{Content, ImportId, Level, Number, PageInfo, Tier};
+use peermon_page_log::{
+    Content, Encoding, ImportId, Level, Number, PageInfo, ROLLUP_PERCENT_MAX, Tier,
+};
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use std::ops::Range;
 
@@ -27,8 +31,7 @@ pub struct ImportSizer([Encoder; Tier::ALL.len()]);
 #[derive(Debug)]
 struct Encoder {
     millis: Range<i64>,
-    /// The width of the rollups to make in milliseconds, or zero.
-    width: i64,
+    tier: Tier,
     writer: PageWriter,
     last_key: Box<[u8]>,
 }
@@ -103,11 +106,19 @@ impl ImportSizer {
             .try_fold(0, |_, encoder| encoder.add(key, samples))
     }
 
-    /// Returns the bytes of the samples, of their 1-minute rollups and of their 1-hour rollups.
+    /// Returns the bytes of the samples, of what remains of them after their retention, and of their 1-hour rollups.
     pub fn finish(self) -> [u64; 3] {
         let author = Author::unsigned();
-        self.0
-            .map(|encoder| encoder.writer.finish(&author).0.info.bytes)
+        let [samples, minutes, hours] = self.0.map(|encoder| encoder.writer.finish(&author).0.info);
+        let remaining = match samples.encoding {
+            Some(Encoding::Chunks { rollup_percent, .. })
+                if rollup_percent > ROLLUP_PERCENT_MAX =>
+            {
+                &samples
+            }
+            _ => &minutes,
+        };
+        [samples.bytes, remaining.bytes, hours.bytes]
     }
 }
 
@@ -126,10 +137,11 @@ impl Encoder {
             bytes: 0,
             follows,
             list: None,
+            encoding: None,
         };
         Encoder {
             millis: i64::from(seconds.start) * 1000..i64::from(seconds.end) * 1000,
-            width: tier.width(),
+            tier,
             writer: PageWriter::new(info),
             last_key: Box::default(),
         }
@@ -151,8 +163,10 @@ impl Encoder {
             .filter(|(time, _)| self.millis.contains(time));
         let mut buckets = Vec::from_iter(within.map(|&(time, value)| Bucket::sample(time, value)));
         let count = buckets.len();
-        if self.width > 0 {
-            let mut rollups = Resampler::new(Mode::Rollup(kind), self.width, self.millis.clone());
+        if self.tier == Tier::Hour || (self.tier == Tier::Minute && is_smaller_as_minutes(&buckets))
+        {
+            let mut rollups =
+                Resampler::new(Mode::Rollup(kind), self.tier.width(), self.millis.clone());
             buckets.into_iter().for_each(|bucket| rollups.push(bucket));
             buckets = rollups.finish();
         }

@@ -3,10 +3,10 @@
 use crate::error::Result;
 use crate::head::Head;
 use crate::page::key::metric_of;
-use crate::page::{Author, NewFile, Page, PageWriter, Rows, Selection};
+use crate::page::{Author, NewFile, Page, PageWriter, Rows, Selection, is_smaller_as_minutes};
 use crate::read::{Group, Snapshot, Walk, as_recorded, records_of};
 use parking_lot::Mutex;
-use peermon_page_log::{Choice, Content, Numbers, PageInfo};
+use peermon_page_log::{Choice, Content, Number, Numbers, PageInfo, Tier};
 use peermon_platform::clock::instant;
 use peermon_timeseries::{Bucket, Mode, Resampler};
 use std::collections::VecDeque;
@@ -18,9 +18,10 @@ use std::time::Instant;
 pub(crate) struct Merge {
     sources: Vec<Page>,
     input: Input,
-    /// The width of the rollups to make in milliseconds, or zero.
-    width: i64,
+    tier: Tier,
     numbers: Numbers,
+    /// Whether the numbers of each source follow those of the one before, so that one source can be read at a time.
+    is_in_order: bool,
     rows: Rows,
     writer: PageWriter,
     file: NewFile,
@@ -41,6 +42,8 @@ impl Merge {
         file: NewFile,
     ) -> Result<Merge> {
         let sources = Vec::from_iter(pages.iter().map(|choice| choice.page.clone()));
+        let is_in_order =
+            sources.is_sorted_by(|a, b| a.info().numbers.last() < b.info().numbers.first());
         let input = if info.content == Content::Samples {
             let snapshot = Snapshot {
                 pages: if head.is_some() { Vec::new() } else { pages },
@@ -55,7 +58,8 @@ impl Merge {
         Ok(Merge {
             sources,
             input,
-            width: info.tier().width(),
+            tier: info.tier(),
+            is_in_order,
             numbers: info.numbers.clone(),
             rows: Rows::default(),
             writer: PageWriter::new(info),
@@ -112,35 +116,58 @@ impl Merge {
     fn add_series(&mut self, group: &Group) -> Result<()> {
         let series_type = group.series_type();
         let mode = Mode::rollup(metric_of(&group.key), series_type.kind);
-        let mut rollups =
-            (self.width > 0).then(|| Resampler::new(mode, self.width, i64::MIN..i64::MAX));
+        let mut rollups = Resampler::new(mode, self.tier.width(), i64::MIN..i64::MAX);
         let rows = &mut self.rows;
         rows.clear();
+        let mut add = |number, bucket| match self.tier {
+            Tier::Hour => add_to_rollups(&mut rollups, &mut rows.numbers, number, bucket),
+            // A new head does not know the last sample of the one before it.
+            _ if rows
+                .buckets
+                .last()
+                .is_some_and(|last| is_repeat(last, &bucket)) => {}
+            _ => rows.push(number, bucket),
+        };
         // A large head becomes several pages.
-        for (number, _, bucket) in
-            as_recorded(&group.hits, |number, _| self.numbers.contains(number))?
-        {
-            match &mut rollups {
-                Some(rollups) => {
-                    rollups.push(bucket);
-                    rows.numbers
-                        .truncate(rollups.bucket_count().saturating_sub(1));
-                    rows.numbers.push(number);
-                }
-                // A new head does not know the last sample of the one before it.
-                None if rows
-                    .buckets
-                    .last()
-                    .is_some_and(|last| is_repeat(last, &bucket)) => {}
-                None => rows.push(number, bucket),
+        let is_wanted = |number| self.numbers.contains(number);
+        if self.is_in_order {
+            for hit in &group.hits {
+                hit.rows(&(0..Number::MAX), |number, bucket| {
+                    if is_wanted(number) {
+                        add(number, bucket);
+                    }
+                })?;
+            }
+        } else {
+            let all = as_recorded(&group.hits, |number, _| is_wanted(number))?;
+            all.into_iter()
+                .for_each(|(number, _, bucket)| add(number, bucket));
+        }
+
+        if self.tier == Tier::Minute && is_smaller_as_minutes(&rows.buckets) {
+            let samples = std::mem::take(rows);
+            for (number, bucket) in samples.numbers.into_iter().zip(samples.buckets) {
+                add_to_rollups(&mut rollups, &mut rows.numbers, number, bucket);
             }
         }
-        if let Some(rollups) = rollups {
+        if rollups.bucket_count() > 0 {
             rows.buckets = rollups.finish();
         }
         self.writer.add_series(&group.key, &series_type, rows);
         Ok(())
     }
+}
+
+/// Adds a bucket, and makes `numbers` have that of each rollup's last sample.
+fn add_to_rollups(
+    rollups: &mut Resampler,
+    numbers: &mut Vec<Number>,
+    number: Number,
+    bucket: Bucket,
+) {
+    rollups.push(bucket);
+    numbers.truncate(rollups.bucket_count().saturating_sub(1));
+    numbers.push(number);
 }
 
 fn is_repeat(previous: &Bucket, sample: &Bucket) -> bool {

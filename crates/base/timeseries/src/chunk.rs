@@ -168,6 +168,12 @@ pub fn decode(times: &[i64], bytes: &[u8], mut visit: impl FnMut(Bucket)) -> Opt
     Some(())
 }
 
+/// Returns whether a bucket of a chunk has more than one sample, or `None` if it is malformed.
+pub fn has_rollups(bytes: &[u8]) -> Option<bool> {
+    let chunk: Chunk<'_> = postcard::from_bytes(bytes).ok()?;
+    Some(matches!(chunk.layout, Layout::Rollups(_)))
+}
+
 /// Returns the values of a chunk of samples, or `None` if it is malformed or has rollups.
 pub fn decode_samples(bytes: &[u8]) -> Option<Vec<f64>> {
     let chunk: Chunk<'_> = postcard::from_bytes(bytes).ok()?;

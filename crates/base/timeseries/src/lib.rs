@@ -1,11 +1,12 @@
 //! Compression, rollups, rates and trends of time series.
 //!
 //! Times are Unix milliseconds. New samples are appended to a [`Buffer`], which is later compressed
-//! into a [`chunk`]. Both encodings keep every bit of a value. A [`Resampler`] turns samples into
-//! rollups and query results.
+//! into a [`chunk`]. Meanwhile, the newest samples of many series are saved as a [`frame`]. All three
+//! encodings keep every bit of a value. A [`Resampler`] turns samples into rollups and query results.
 
 mod buffer;
 pub mod chunk;
+pub mod frame;
 mod order;
 mod resample;
 mod trend;

@@ -106,7 +106,8 @@ pub(crate) fn is_gap(times: &Range<i64>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Level;
+    use crate::{Cutoffs, Level, Room};
+    use std::time::Duration;
 
     const MINUTE: i64 = 60_000;
     const START: i64 = i64::MIN;
@@ -128,6 +129,7 @@ mod tests {
                 bytes: 1,
                 follows,
                 list: None,
+                encoding: None,
             });
         }
         log
@@ -182,8 +184,13 @@ mod tests {
     #[test]
     fn merged_page_ends_at_a_gap() {
         let log = log(&[[0, 1, 5], [5, 6, 10], [20, 21, 25]]);
+        let cutoffs = Cutoffs::new(&log, [Duration::from_hours(100); 3], 86_400);
+        let room = Room {
+            page_bytes: u64::MAX,
+            is_full: false,
+        };
         let (_, sources) = log
-            .next_merge(86_400, u64::MAX, |_| false)
+            .next_merge(&cutoffs, room, |_, _| false)
             .expect("a merge");
         assert_eq!(sources.len(), 2);
     }

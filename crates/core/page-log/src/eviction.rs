@@ -163,7 +163,10 @@ pub fn seconds_that_fit(bytes: f64, rates: [f64; 3], retention: [Duration; 3]) -
     let reach = |bytes_per_share: f64| {
         let mut finer = 0.0_f64;
         [0, 1, 2].map(|tier: usize| {
-            let own = bytes_per_share * TIER_SHARES[tier] as f64 / rates[tier];
+            let own = match rates[tier] == 0.0 && tier > 0 {
+                true => finer,
+                false => bytes_per_share * TIER_SHARES[tier] as f64 / rates[tier],
+            };
             finer = own.max(finer).min(retention[tier].as_secs_f64());
             finer
         })
@@ -208,6 +211,7 @@ mod tests {
                     bytes: (rate * level.span() as f64) as u64,
                     follows: (start * 1000 - 1).max(0),
                     list: None,
+                    encoding: None,
                 });
             }
         }

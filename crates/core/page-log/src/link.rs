@@ -25,6 +25,8 @@ pub struct Link {
     is_only_source: bool,
     bytes_max: u64,
     generation: Option<u64>,
+    /// See [`Receipt::reads_frames`].
+    reads_frames: bool,
     /// The last page that has been offered or sent.
     offered: PageId,
     wanted: BTreeSet<Wanted>,
@@ -57,8 +59,8 @@ pub struct Plan {
     lists: BTreeMap<String, ListInfo>,
     /// The wanted pages that are complete after this request, or no longer exist.
     finished: Vec<Wanted>,
-    /// How to queue each offer.
-    queue: Vec<Wanted>,
+    /// How to queue each offer, and whether it has frames.
+    queue: Vec<(Wanted, bool)>,
     has_all_offers: bool,
 }
 
@@ -79,6 +81,9 @@ pub struct Receipt {
     pub generation: u64,
     /// The indices of the offers that it wants.
     pub wanted: Vec<u32>,
+    /// Whether it can read pages with [frames](crate::Encoding::Frames). Otherwise it gets none.
+    #[serde(default)]
+    pub reads_frames: bool,
 }
 
 impl Link {
@@ -89,6 +94,7 @@ impl Link {
             is_only_source,
             bytes_max,
             generation: None,
+            reads_frames: false,
             offered: PageId::default(),
             wanted: BTreeSet::new(),
             upload: None,
@@ -122,6 +128,11 @@ impl Link {
     /// Returns the receiver's generation if it [is caught up](Link::is_caught_up).
     pub fn caught_up_with(&self) -> Option<u64> {
         self.generation.filter(|_| self.is_caught_up)
+    }
+
+    /// Returns whether the receiver has answered, and cannot read frames.
+    pub fn refuses_frames(&self) -> bool {
+        !self.is_new() && !self.reads_frames
     }
 
     /// Returns whether the receiver is known to lack pages.
@@ -161,8 +172,10 @@ impl Link {
             {
                 continue;
             }
-            let is_expected =
-                self.is_only_source && self.is_caught_up && info.level <= Level::Recent;
+            let is_expected = self.is_only_source
+                && self.is_caught_up
+                && info.level <= Level::Recent
+                && (self.reads_frames || !info.has_frames());
             let start = plan.start_of(info);
             if is_expected && info.bytes - start <= room {
                 room -= info.bytes - start;
@@ -170,11 +183,12 @@ impl Link {
                 continue;
             }
             plan.offers.push(id);
-            plan.queue.push(Wanted {
+            let wanted = Wanted {
                 is_backlog: info.level > Level::Recent,
                 order: Reverse((info.last, info.level)),
                 id,
-            });
+            };
+            plan.queue.push((wanted, info.has_frames()));
             if plan.offers.len() == OFFERS_MAX {
                 plan.offered = id;
                 plan.has_all_offers = false;
@@ -224,9 +238,13 @@ impl Link {
         for wanted in &plan.finished {
             self.wanted.remove(wanted);
         }
-        let wanted = receipt.wanted.iter();
-        self.wanted
-            .extend(wanted.filter_map(|index| plan.queue.get(*index as usize)));
+        self.reads_frames = receipt.reads_frames;
+        let indices = receipt.wanted.iter();
+        for &(wanted, has_frames) in indices.filter_map(|index| plan.queue.get(*index as usize)) {
+            if self.reads_frames || !has_frames {
+                self.wanted.insert(wanted);
+            }
+        }
         self.is_caught_up |= plan.has_all_offers && self.wanted.is_empty();
     }
 

@@ -54,8 +54,16 @@ impl<P> Default for Log<P> {
 impl<P: AsRef<PageInfo> + Clone> Log<P> {
     /// Returns whether the log has the data of a page, at the same resolution and merged as far.
     pub fn has(&self, info: &PageInfo) -> bool {
-        let part = self.parts.get(&info.part);
-        part.is_some_and(|part| part.numbers(info.replaced_at()).covers(&info.numbers))
+        self.parts.get(&info.part).is_some_and(|part| {
+            part.numbers(info.replaced_at()).covers(&info.numbers) && !self.joins_blocks(part, info)
+        })
+    }
+
+    /// Returns whether a page is a block that would replace several shorter ones.
+    fn joins_blocks(&self, part: &Part, info: &PageInfo) -> bool {
+        let blocks = part.ids(Level::Block..=Level::Block);
+        let mut covered = blocks.filter(|id| info.numbers.covers(&self.pages[id].as_ref().numbers));
+        info.level == Level::Block && covered.nth(1).is_some()
     }
 
     /// Adds a page, and returns those that it replaces. If the log [has](Log::has) the page

@@ -43,6 +43,23 @@ pub struct PageInfo {
     /// The start of the data, if other pages can have the same.
     #[serde(default)]
     pub list: Option<ListInfo>,
+    /// Only the signed header has this, so an offer does not.
+    #[serde(skip)]
+    pub encoding: Option<Encoding>,
+}
+
+/// How the samples of a page are encoded. Pages of version 1.0 and pages of rollups do not say.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Encoding {
+    /// One array has the values of many series. Version 1.0 cannot read it.
+    Frames,
+    /// Each series has a chunk.
+    Chunks {
+        /// The number of samples in the longest chunk.
+        longest: u32,
+        /// The estimated size of the page's 1-minute rollups, as a percentage of its own.
+        rollup_percent: u8,
+    },
 }
 
 /// The list of series with which consecutive small pages of a part begin. A file has it once, and a
@@ -75,9 +92,9 @@ pub enum Level {
     Saved,
     /// Five minutes.
     Recent,
-    /// An hour.
+    /// An hour at first, and then up to six.
     Block,
-    /// Six hours, with a rollup for each minute.
+    /// One block, with a rollup for each minute. Series that this would not shrink keep their samples.
     Minutes,
     /// Eight days, with a rollup for each hour.
     Hours,
@@ -161,6 +178,11 @@ impl PageInfo {
     /// Returns the size of the list of series, or zero if it has none.
     pub fn list_bytes(&self) -> u64 {
         self.list.map_or(0, |list| list.bytes.into())
+    }
+
+    /// Returns whether it has [`Encoding::Frames`].
+    pub fn has_frames(&self) -> bool {
+        self.encoding == Some(Encoding::Frames)
     }
 
     /// Returns the resolution of the data.

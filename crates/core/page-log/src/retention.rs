@@ -6,7 +6,8 @@
 use crate::log::Part;
 use crate::page::is_far_ahead;
 use crate::{Content, Level, Log, Numbers, PageInfo, Tier};
-use std::collections::BTreeSet;
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Milliseconds of process lists that outlast samples, because they show why a node stopped.
@@ -16,7 +17,7 @@ const LAST_PROCESSES: i64 = 86_400_000;
 #[derive(Clone, Copy, Debug)]
 pub struct Cutoffs {
     /// In Unix seconds.
-    now: i64,
+    pub(crate) now: i64,
     /// In Unix milliseconds.
     tiers: [i64; 3],
 }
@@ -44,12 +45,17 @@ impl Cutoffs {
             let level = *tier.levels().end();
             let pages = own.at_levels(Level::Live..=level).map(P::as_ref);
             let recorded = pages.filter(|info| info.import().is_none());
-            let starts = BTreeSet::from_iter(recorded.map(|info| info.created));
+            let mut spans = BTreeMap::new();
+            for info in recorded {
+                let length = (info.last / 1000).saturating_sub(info.created);
+                let span = spans.entry(info.created).or_insert(level.span());
+                *span = length.min(Level::Minutes.span()).max(*span);
+            }
 
             let mut position = now;
             let mut remaining = retention[tier as usize].as_secs() as i64;
-            for &start in starts.range(..now).rev() {
-                let in_use = position.saturating_sub(start).min(level.span());
+            for (&start, &span) in spans.range(..now).rev() {
+                let in_use = position.saturating_sub(start).min(span);
                 if in_use >= remaining {
                     break;
                 }
@@ -62,7 +68,7 @@ impl Cutoffs {
         Cutoffs { now, tiers }
     }
 
-    fn has_passed(&self, info: &PageInfo, tier: Tier) -> bool {
+    pub(crate) fn has_passed(&self, info: &PageInfo, tier: Tier) -> bool {
         info.end(self.now) < self.tiers[tier as usize]
     }
 }
@@ -71,7 +77,9 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
     /// Returns whether the log lacks a page that has not expired.
     pub fn wants(&self, info: &PageInfo, cutoffs: &Cutoffs) -> bool {
         match self.parts.get(&info.part) {
-            Some(part) => !self.has(info) && !self.is_expired(part, info, cutoffs),
+            Some(part) => {
+                !self.has(info) && !self.is_expired(part, info, cutoffs, &OnceCell::new())
+            }
             None => !cutoffs.has_passed(info, Tier::Hour),
         }
     }
@@ -80,8 +88,8 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
     pub fn expire(&mut self, cutoffs: &Cutoffs) -> Vec<P> {
         let mut expired = Vec::new();
         for part in self.parts.values() {
-            let pages = self.infos(part);
-            let old = pages.filter(|(_, info)| self.is_expired(part, info, cutoffs));
+            let (pages, replaced) = (self.infos(part), OnceCell::new());
+            let old = pages.filter(|(_, info)| self.is_expired(part, info, cutoffs, &replaced));
             expired.extend(old.map(|(id, _)| id));
         }
         self.remove(&expired)
@@ -96,20 +104,34 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
             let pages = || self.infos(part).map(|(_, info)| info).filter(is_usual);
             let fine = pages().filter(|info| info.tier() <= tier);
             let numbers = part.numbers(..=*tier.levels().end());
-            let mut coarser = pages().filter(|info| info.tier() > tier);
-            Some(Reach {
+            let replacing =
+                || pages().filter(|info| info.tier() > tier && !numbers.covers(&info.numbers));
+            let reach = Reach {
                 since: fine.map(|info| info.first / 1000).min()?,
-                is_shortened: coarser
-                    .any(|info| !cutoffs.has_passed(info, tier) && !numbers.covers(&info.numbers)),
-            })
+                is_shortened: replacing().any(|info| !cutoffs.has_passed(info, tier)),
+            };
+            // A part without 1-minute rollups keeps its samples for longer than the others.
+            let outlasts =
+                tier == Tier::Raw && !replacing().any(|info| info.tier() == Tier::Minute);
+            Some((outlasts, reach))
         };
         let all = Vec::from_iter(self.parts.values().filter_map(of_part));
-        let shortened = all.iter().filter(|reach| reach.is_shortened);
-        let shortest = shortened.max_by_key(|reach| reach.since);
-        shortest.or(all.iter().min_by_key(|r| r.since)).copied()
+        let shortened = all.iter().filter(|(_, reach)| reach.is_shortened);
+        let shortest = shortened.max_by_key(|(_, reach)| reach.since);
+        let longest = all
+            .iter()
+            .min_by_key(|(outlasts, reach)| (*outlasts, reach.since));
+        shortest.or(longest).map(|(_, reach)| *reach)
     }
 
-    fn is_expired(&self, part: &Part, info: &PageInfo, cutoffs: &Cutoffs) -> bool {
+    /// `replaced` keeps, for each tier of this part, the numbers that old enough rollups replace.
+    fn is_expired(
+        &self,
+        part: &Part,
+        info: &PageInfo,
+        cutoffs: &Cutoffs,
+        replaced: &OnceCell<[Numbers; 3]>,
+    ) -> bool {
         if cutoffs.has_passed(info, Tier::Hour) {
             return true;
         }
@@ -126,15 +148,18 @@ impl<P: AsRef<PageInfo> + Clone> Log<P> {
                     newest.is_none_or(|end| end.saturating_sub(info.last) < LAST_PROCESSES);
                 !is_last || cutoffs.has_passed(info, Tier::Minute)
             }
-            // The last hours of a dead node have no rollups, so they stay as long as those would.
+            // Samples without rollups stay as long as those would, as do the last days of a dead node.
             Content::Samples => {
-                let is_old_parent = |parent: &&PageInfo| {
-                    parent.tier() > info.tier()
-                        && parent.numbers.overlaps(&info.numbers)
-                        && cutoffs.has_passed(parent, Tier::ALL[parent.tier() as usize - 1])
+                let replaced_in = |tier: Tier| {
+                    let is_old_parent = |parent: &&PageInfo| {
+                        parent.tier() > tier
+                            && cutoffs.has_passed(parent, Tier::ALL[parent.tier() as usize - 1])
+                    };
+                    let parents = pages().filter(is_old_parent);
+                    parents.map(|parent| &parent.numbers).collect()
                 };
-                let parents = pages().filter(is_old_parent);
-                Numbers::from_iter(parents.map(|parent| &parent.numbers)).covers(&info.numbers)
+                let replaced = replaced.get_or_init(|| Tier::ALL.map(replaced_in));
+                replaced[info.tier() as usize].covers(&info.numbers)
             }
         }
     }

@@ -6,8 +6,8 @@
 
 use peermon_model::NodeId;
 use peermon_page_log::{
-    Choice, Content, Cutoffs, Epoch, Level, Link, ListInfo, Log, Member, Number, PageId, PageInfo,
-    Receipt, Ring,
+    Choice, Content, Cutoffs, Encoding, Epoch, Level, Link, ListInfo, Log, Member, Number, PageId,
+    PageInfo, Receipt, Ring, Room,
 };
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
@@ -394,6 +394,7 @@ impl Node {
                 bytes: 10,
                 digest: [(self.open / 8) as u8; 32],
             }),
+            encoding: Some(Encoding::Frames),
         };
         let page = page(
             info,
@@ -406,8 +407,18 @@ impl Node {
     fn merge(&mut self, now: i64) {
         let log = self.logs.entry(self.member.id).or_default();
         let is_open =
-            |info: &PageInfo| info.level <= Level::Saved && info.created / 300 == now / 300;
-        while let Some((info, sources)) = log.next_merge(now, 1000, is_open) {
+            |info: &PageInfo, _| info.level <= Level::Saved && info.created / 300 == now / 300;
+        let cutoffs = Cutoffs::new(log, [FOR_EVER; 3], now);
+        let room = Room {
+            page_bytes: 1000,
+            is_full: now % 7 == 0,
+        };
+        while let Some((mut info, sources)) = log.next_merge(&cutoffs, room, is_open) {
+            // Rollups of minutes are made at once, later or never.
+            info.encoding = Some(Encoding::Chunks {
+                longest: 1,
+                rollup_percent: [10, 50, 100][now as usize % 3],
+            });
             let merged = page(info, sources.iter().flat_map(rows).collect());
             log.insert(merged);
         }
@@ -443,6 +454,7 @@ impl Node {
         Some(Receipt {
             generation: self.generation,
             wanted: wanted.map(|(index, _)| index).collect(),
+            reads_frames: true,
         })
     }
 }

@@ -32,7 +32,8 @@ options! {
         #[serde(with = "Optional::<Size<SIZE_MIN, SIZE_MAX>>")]
         size_max: Option<f64> = None, Restart;
 
-        /// How long to keep samples (raw), 1-minute rollups and 1-hour rollups.
+        /// How long to keep samples (raw), 1-minute rollups and 1-hour rollups. Samples that
+        /// take less space than their 1-minute rollups are kept instead of those.
         #[serde(with = "RetentionTable")]
         retention: [Duration; 3] = Limits::default().retention, Restart;
     }

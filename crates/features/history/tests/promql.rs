@@ -633,13 +633,13 @@ async fn rules_share_a_result_until_a_sample_changes_it() {
     assert_eq!(values(&fixture.check(0, &request).await), [2.0]);
 }
 
-/// Replaces the store of n0 with one that has `hours` of samples every 10 s from `start` on.
+/// Replaces the store of n0 with one that has `hours` of samples every 5 s from `start` on.
 fn fill_store(cluster: &Cluster, start: i64, hours: i64, limits: Limits) -> Context {
     let directory = cluster.node(0).host.state_dir().join("filled");
     let mut store = Store::open(&directory, limits).expect("a store");
     for hour in 0..hours + 24 {
         let mut points = Vec::new();
-        for second in (hour * HOUR..(hour + 1).min(hours) * HOUR).step_by(10) {
+        for second in (hour * HOUR..(hour + 1).min(hours) * HOUR).step_by(5) {
             let ended = match second.cmp(&(10 * HOUR + 30)) {
                 std::cmp::Ordering::Less => Some(1.0),
                 std::cmp::Ordering::Equal => Some(STALE),
@@ -686,9 +686,9 @@ async fn rollups_are_read_only_where_samples_have_expired() -> TestResult {
     }
 
     for (query, expected) in [
-        ("max_over_time(saw[10m])", 50.0),
+        ("max_over_time(saw[10m])", 55.0),
         ("min_over_time(saw[10m])", 0.0),
-        ("count_over_time(saw[1h])", 360.0),
+        ("count_over_time(saw[1h])", 720.0),
         ("rate(c_total[20s] offset 3m)", 2.0),
         ("rate(c_total[1h])", 2.0),
         ("rate(untyped[30s])", 1.0),

@@ -49,6 +49,13 @@ pub struct Case {
     pub queries: usize,
 }
 
+impl Case {
+    /// Slower samples take less space than their 1-minute rollups, and stay as long as those would.
+    fn has_minute_rollups(&self) -> bool {
+        self.intervals.iter().any(|seconds| *seconds <= 5)
+    }
+}
+
 /// The result of a case.
 #[derive(Debug, Default)]
 pub struct Outcome {
@@ -103,6 +110,9 @@ pub fn run(case: &Case, binary: &Path) -> Result<Outcome> {
         ("minutes expired", Some(Tier::Minutes)),
         ("hours expired", Some(Tier::Hours)),
     ] {
+        if tier == Some(Tier::Samples) && !case.has_minute_rollups() {
+            continue;
+        }
         if let Some(tier) = tier {
             store.expire(tier, END - i64::from(case.kept_days[tier as usize]) * DAY)?;
         }

@@ -83,7 +83,9 @@ impl AgedStore {
             let start = self.now - seconds as i64 * SECOND;
             if start >= time {
                 ensure!(start < END, "nothing remains of {tier:?}");
-                self.starts[tier as usize] = start;
+                for finer in &mut self.starts[..=tier as usize] {
+                    *finer = start.max(*finer);
+                }
                 return Ok(store.sync()?);
             }
             // An hour of retention keeps a whole block, which can be a day here.

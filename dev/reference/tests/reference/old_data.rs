@@ -47,7 +47,7 @@ fn four_days(seed: u64) -> Case {
     Case {
         seed,
         days: 4,
-        intervals: vec![30, 15, 60],
+        intervals: vec![30, 5, 60],
         block_hours: 1,
         kept_days: [1, 2, 2],
         queries: 60,

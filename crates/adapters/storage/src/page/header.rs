@@ -39,7 +39,8 @@ pub struct Author {
     pub keys: Arc<dyn Keys>,
 }
 
-/// A later version can append fields, which this one ignores and passes on.
+/// [`PageInfo::encoding`] follows these fields, if the page has one. A later version can append others, which this
+/// one ignores and passes on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Header {
     pub(crate) author: NodeId,
@@ -71,7 +72,11 @@ impl std::fmt::Debug for Author {
 impl Header {
     /// Returns the signature followed by the encoded header.
     pub(crate) fn sign(&self, keys: &dyn Keys) -> Vec<u8> {
-        let encoded = postcard::to_vec(self).expect("headers are serialisable");
+        let encoded = match self.info.encoding {
+            Some(encoding) => postcard::to_vec(&(self, encoding)),
+            None => postcard::to_vec(self),
+        };
+        let encoded = encoded.expect("headers are serialisable");
         [&keys.sign(&[CONTEXT, &encoded].concat())[..], &encoded].concat()
     }
 
@@ -81,7 +86,8 @@ impl Header {
         if signed.len() > HEADER_BYTES_MAX {
             return Err(Error::Malformed);
         }
-        let header: Header = postcard::from_bytes(encoded)?;
+        let (mut header, rest) = postcard::take_from_bytes::<Header>(encoded)?;
+        header.info.encoding = postcard::from_bytes(rest).ok();
         let is_valid = header.name.len().max(header.info.part.len()) <= NAME_BYTES_MAX
             && header.info.numbers.count() <= i64::MAX as u128
             && header.info.list_bytes() <= LIST_BYTES_MAX
@@ -149,6 +155,7 @@ mod tests {
                 bytes: 1,
                 follows: 0,
                 list: None,
+                encoding: None,
             };
             let header = Header {
                 author: UNSIGNED,

@@ -6,7 +6,9 @@
 
 mod cache;
 mod file;
+mod frames;
 mod header;
+mod identity;
 pub(crate) mod key;
 mod section;
 mod selection;
@@ -16,9 +18,10 @@ pub(crate) use cache::Cache;
 pub(crate) use file::{Appender, Files, NewFile, Unreadable};
 pub use header::{Author, Keys};
 pub(crate) use header::{Header, UNSIGNED, digest};
+pub(crate) use identity::Identity;
 pub(crate) use section::{Record, Section, SectionData, SectionKeys, SeriesType};
 pub(crate) use selection::{Seek, Selection};
-pub(crate) use writer::{KeyList, PageWriter, Rows};
+pub(crate) use writer::{KeyList, PageWriter, ROLLUP_SAMPLES, Rows, is_smaller_as_minutes};
 
 use crate::error::{Error, Result};
 use file::Extent;
@@ -230,7 +233,7 @@ impl Page {
         cache: &Cache,
         segment: Segment,
         block: Block,
-        parse: fn(Vec<u8>) -> Result<(T, usize)>,
+        parse: impl FnOnce(Vec<u8>) -> Result<(T, usize)>,
     ) -> Result<Arc<T>> {
         let (size, digest) = self.describe(segment);
         let range = u64::from(block.start)..u64::from(block.start) + u64::from(block.bytes);

@@ -3,14 +3,17 @@
 //! A section of series has two blocks, so that a listing reads no samples. The first has the keys,
 //! each without the start and the end that it shares with the one before. It can be in the page's list.
 //! The second has a chunk of values for each key, and names its *timeline*: the times and numbers of
-//! the values. A page has each timeline once, for all series that are sampled together.
+//! the values. A page has each timeline once, for all series that are sampled together. For the keys of
+//! a list, the second block can have [a frame](super::frames) in place of the chunks.
 
+use super::frames::{self, Expectations, FrameBlock};
 use super::key::LabelIndex;
 use super::{Block, Cache, Page, Seek, Segment, Selection};
 use crate::error::{Error, Result};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 use peermon_model::{Kind, Principal, Series, Timestamp, Unit};
 use peermon_page_log::Number;
+use peermon_timeseries::frame::Frame;
 use peermon_timeseries::{Bucket, chunk};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
@@ -34,6 +37,7 @@ pub(super) const RECORD_BYTES: usize = 256 << 10;
 /// The first byte of a block. If it is deflated, its plain length follows in four bytes.
 const PLAIN: u8 = 0;
 const DEFLATED: u8 = 1;
+/// Only the `Live` pages of version 1.0 have this.
 const SNAPPY: u8 = 2;
 /// A shorter block gains less from compression than starting it costs.
 const DEFLATE_BYTES_MIN: usize = 256;
@@ -44,6 +48,9 @@ thread_local! {
 }
 
 /// The last block of a segment. Its tables are sequences of encoded entries.
+///
+/// In a page with frames, the block of their [shapes](frames::Context::shapes) follows it. In a list, a
+/// [`Number`] follows it, and a table with a [`Block`] of [`Expectations`] for each block of keys.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Directory<'a> {
     /// A [`KeyEntry`] for each block of keys, and their [`LabelIndex`].
@@ -86,6 +93,7 @@ pub(crate) struct Section {
     keys: Block,
     data: DataEntry,
     timelines: Arc<[Block]>,
+    frames: Option<frames::Context>,
 }
 
 /// What a series has besides its key and samples.
@@ -182,9 +190,16 @@ struct RestartPoint {
 #[derive(Debug)]
 struct DataBlock {
     timelines: Vec<u32>,
-    bytes: Vec<u8>,
-    /// Where each chunk starts, and where the last one ends.
+    values: Values,
+    /// Where the values of each series start, and where those of the last end.
     offsets: Vec<u32>,
+}
+
+#[derive(Debug)]
+enum Values {
+    Chunks(Vec<u8>),
+    /// With the expectations of its block of keys.
+    Frame(Frame, Arc<Expectations>),
 }
 
 /// A position among the keys of a section.
@@ -222,41 +237,61 @@ impl Page {
         is_slow_only: bool,
     ) -> Result<Vec<VecDeque<Section>>> {
         let bytes = self.load(cache, Segment::Rest, self.0.directory, plain)?;
-        let own: Directory<'_> = postcard::from_bytes(&bytes)?;
+        let (own, after_own) = postcard::take_from_bytes::<Directory<'_>>(&bytes)?;
         let timelines: Arc<[Block]> = entries(own.timelines).collect::<Result<_>>()?;
-        let mut find = |segment, directory: &Directory<'_>, data: &[u8]| -> Result<_> {
-            let keys = self.key_blocks(cache, segment, directory, selection)?;
-            let mut sections = VecDeque::new();
-            let mut end = 0;
-            let mut next_key = (0, 0);
-            for data in entries::<DataEntry>(data).take_while(|_| !keys.is_empty()) {
-                let data = data?;
-                data.block.follow(&mut end)?;
-                if data.series.is_empty() || (data.keys, data.series.start) < next_key {
-                    return Err(Error::Malformed);
+        let mut find =
+            |segment, directory: &Directory<'_>, data: &[u8], after: &[u8]| -> Result<_> {
+                let keys = self.key_blocks(cache, segment, directory, selection)?;
+                let mut contexts = None;
+                if segment == Segment::List && self.info().has_frames() && !keys.is_empty() {
+                    let (_, table) = postcard::from_bytes::<(Number, &[u8])>(after)?;
+                    let expectations: Vec<Block> = entries(table).collect::<Result<_>>()?;
+                    contexts = Some((expectations, postcard::from_bytes::<Block>(after_own)?));
                 }
-                next_key = (data.keys, data.series.end);
-
-                if let Ok(found) = keys.binary_search_by_key(&data.keys, |(index, _)| *index)
-                    && (data.has_slow_series || !is_slow_only)
-                {
-                    sections.push_back(Section {
-                        page: self.clone(),
-                        segment,
-                        cache: cache.clone(),
-                        keys: keys[found].1,
-                        data,
-                        timelines: Arc::clone(&timelines),
+                let context = |keys: u32| {
+                    let of_keys = contexts.as_ref().map(|(expectations, shapes)| {
+                        Ok(frames::Context {
+                            expectations: *expectations
+                                .get(keys as usize)
+                                .ok_or(Error::Malformed)?,
+                            shapes: *shapes,
+                        })
                     });
-                }
-            }
-            Ok(sections)
-        };
+                    Option::<Result<_>>::transpose(of_keys)
+                };
+                let mut sections = VecDeque::new();
+                let mut end = 0;
+                let mut next_key = (0, 0);
+                for data in entries::<DataEntry>(data).take_while(|_| !keys.is_empty()) {
+                    let data = data?;
+                    data.block.follow(&mut end)?;
+                    if data.series.is_empty() || (data.keys, data.series.start) < next_key {
+                        return Err(Error::Malformed);
+                    }
+                    next_key = (data.keys, data.series.end);
 
-        let mut found = vec![find(Segment::Rest, &own, own.data)?];
+                    if let Ok(found) = keys.binary_search_by_key(&data.keys, |(index, _)| *index)
+                        && (data.has_slow_series || !is_slow_only)
+                    {
+                        sections.push_back(Section {
+                            page: self.clone(),
+                            segment,
+                            cache: cache.clone(),
+                            keys: keys[found].1,
+                            frames: context(data.keys)?,
+                            data,
+                            timelines: Arc::clone(&timelines),
+                        });
+                    }
+                }
+                Ok(sections)
+            };
+
+        let mut found = vec![find(Segment::Rest, &own, own.data, &[])?];
         if let Some((directory, data)) = own.listed {
             let bytes = self.load(cache, Segment::List, directory, plain)?;
-            found.push(find(Segment::List, &postcard::from_bytes(&bytes)?, data)?);
+            let (listed, after) = postcard::take_from_bytes(&bytes)?;
+            found.push(find(Segment::List, &listed, data, after)?);
         }
         Ok(found)
     }
@@ -366,7 +401,10 @@ impl Section {
 
     pub(crate) fn data(&self) -> Result<SectionData> {
         Ok(SectionData {
-            block: self.data_block(self.data.block)?,
+            block: match self.frames {
+                Some(context) => self.frame_block(context)?,
+                None => self.data_block(self.data.block)?,
+            },
             section: self.clone(),
             timelines: None,
             columns: Default::default(),
@@ -376,6 +414,28 @@ impl Section {
     fn data_block(&self, block: Block) -> Result<Arc<DataBlock>> {
         self.page
             .load(&self.cache, Segment::Rest, block, DataBlock::parse)
+    }
+
+    fn frame_block(&self, context: frames::Context) -> Result<Arc<DataBlock>> {
+        let Section { page, cache, .. } = self;
+        page.load(cache, Segment::Rest, self.data.block, |bytes| {
+            let expected = page.load(cache, Segment::List, context.expectations, |bytes| {
+                Expectations::parse(&bytes)
+            })?;
+            let usual = page.load(cache, Segment::Rest, context.shapes, |bytes| {
+                frames::parse_shapes(&bytes)
+            })?;
+            let start = self.data.series.start.into();
+            let parsed = FrameBlock::parse(&bytes, &expected, start, &usual);
+            let parsed = parsed.ok_or(Error::Malformed)?;
+            let block = DataBlock {
+                timelines: parsed.timelines,
+                values: Values::Frame(parsed.frame, expected),
+                offsets: parsed.offsets,
+            };
+            let size = block.memory_bytes();
+            Ok((block, size))
+        })
     }
 }
 
@@ -413,23 +473,33 @@ impl DataBlock {
         }
         let block = DataBlock {
             timelines: table.timelines,
-            bytes,
+            values: Values::Chunks(bytes),
             offsets,
         };
         let size = block.memory_bytes();
         Ok((block, size))
     }
 
+    fn range(&self, index: usize) -> Result<Range<usize>> {
+        match self.offsets.get(index..index + 2) {
+            Some(&[start, end]) => Ok(start as usize..end as usize),
+            _ => Err(Error::Malformed),
+        }
+    }
+
     fn chunk(&self, index: usize) -> Result<&[u8]> {
-        let range = match self.offsets.get(index..index + 2) {
-            Some(&[start, end]) => start as usize..end as usize,
-            _ => return Err(Error::Malformed),
-        };
-        self.bytes.get(range).ok_or(Error::Malformed)
+        match &self.values {
+            Values::Chunks(bytes) => bytes.get(self.range(index)?).ok_or(Error::Malformed),
+            Values::Frame(..) => Err(Error::Malformed),
+        }
     }
 
     fn memory_bytes(&self) -> usize {
-        self.bytes.len() + 4 * (self.offsets.len() + self.timelines.len())
+        let values = match &self.values {
+            Values::Chunks(bytes) => bytes.len(),
+            Values::Frame(frame, _) => frame.memory_bytes(),
+        };
+        values + 4 * (self.offsets.len() + self.timelines.len())
     }
 }
 
@@ -542,23 +612,54 @@ impl SectionKeys {
 
 impl SectionData {
     pub(crate) fn has_rows(&self, series: usize) -> Result<bool> {
-        Ok(!self.block.chunk(series)?.is_empty())
+        Ok(!self.block.range(series)?.is_empty())
+    }
+
+    /// Returns whether any rollup of a series has more than one sample.
+    pub(crate) fn has_rollups(&self, series: usize) -> Result<bool> {
+        match self.block.values {
+            Values::Chunks(_) => {
+                chunk::has_rollups(self.block.chunk(series)?).ok_or(Error::Malformed)
+            }
+            Values::Frame(..) => Ok(false),
+        }
     }
 
     /// Visits the samples or rollups of a series.
-    pub(crate) fn buckets(&mut self, series: usize, visit: impl FnMut(Bucket)) -> Result<()> {
+    pub(crate) fn buckets(&mut self, series: usize, mut visit: impl FnMut(Bucket)) -> Result<()> {
         self.load_column(series, TIMES)?;
         let times = &self.columns[TIMES].1;
-        chunk::decode(times, self.block.chunk(series)?, visit).ok_or(Error::Malformed)
+        let decoded = match &self.block.values {
+            Values::Chunks(_) => chunk::decode(times, self.block.chunk(series)?, visit),
+            Values::Frame(frame, expected) => {
+                let position = usize::from(self.section.data.series.start) + series;
+                let forecast = *expected.forecasts.get(position).ok_or(Error::Malformed)?;
+                let values = self.block.range(series)?;
+                let visit = |time, value| visit(Bucket::sample(time, value));
+                (values.len() == times.len())
+                    .then(|| frame.read(values.start, forecast, expected.origin, times, visit))
+                    .flatten()
+            }
+        };
+        decoded.ok_or(Error::Malformed)
     }
 
-    /// Appends the samples of a series that are within `times`. The page must have no rollups.
+    /// Appends the samples of a series that are within `times`. It must have no rollups.
     pub(crate) fn samples(
         &mut self,
         series: usize,
         times: &std::ops::RangeInclusive<i64>,
         samples: &mut Vec<(i64, f64)>,
     ) -> Result<()> {
+        if let Values::Frame(..) = self.block.values {
+            return self.buckets(series, |sample| {
+                samples.extend(
+                    times
+                        .contains(&sample.time)
+                        .then_some((sample.time, sample.last)),
+                );
+            });
+        }
         self.load_column(series, TIMES)?;
         let all = &self.columns[TIMES].1;
         let page = self.section.page.info();
@@ -612,12 +713,6 @@ impl SectionData {
         self.columns[column] = (Some(timeline), values.ok_or(Error::Malformed)?);
         Ok(())
     }
-}
-
-/// Compresses a block that is replaced within seconds, in a fraction of the time of [`pack`].
-pub(super) fn pack_quickly(plain: &[u8]) -> Vec<u8> {
-    let packed = snap::raw::Encoder::new().compress_vec(plain);
-    [vec![SNAPPY], packed.expect("a block has less than 4 GiB")].concat()
 }
 
 /// Compresses a block if that saves `saving_min` bytes, which must be worth the time of each read.

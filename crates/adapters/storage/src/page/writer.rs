@@ -1,14 +1,16 @@
 //! Encodes a page.
 
+use super::frames::{Expectations, FrameWriter, Targets};
 use super::header::LIST_BYTES_MAX;
 use super::key::{LabelIndex, stem_of};
 use super::section::{
     BLOCK_TIMELINES_MAX, DataEntry, DataTable, Directory, INDEXED_SECTIONS_MIN, KeyEntry, KeyTable,
-    RECORD_BYTES, Record, SECTION_SERIES_MAX, SeriesType, pack, pack_quickly,
+    RECORD_BYTES, Record, SECTION_SERIES_MAX, SeriesType, pack,
 };
 use super::{Author, Block, Header, Page, Place, checksum, digest};
 use foldhash::fast::RandomState;
-use peermon_page_log::{Content, Level, ListInfo, Number, Numbers, PageInfo};
+use peermon_page_log::{Content, Encoding, Level, ListInfo, Number, Numbers, PageInfo, Tier};
+use peermon_timeseries::frame::Forecast;
 use peermon_timeseries::{Bucket, LOOKBACK, chunk};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,6 +26,10 @@ const SLOW_PAUSE: i64 = LOOKBACK / 3;
 /// The memory of the timelines that a writer can recognise: those of an hour of 3,000 targets.
 const KNOWN_BYTES_MAX: usize = 4 << 20;
 const KNOWN_ENTRY_BYTES: usize = 80;
+/// A rollup takes as much space as this many samples, for the series of hosts.
+pub(crate) const ROLLUP_SAMPLES: usize = 6;
+/// The usual size of a compressed key and its row in the tables.
+const KEY_BYTES_USUAL: usize = 8;
 
 /// Takes series in the order of their keys, or records.
 pub(crate) struct PageWriter {
@@ -36,7 +42,18 @@ pub(crate) struct PageWriter {
     entries: Vec<u8>,
     /// The list of series, and the entries of its sections.
     listed: Option<(KeyList, Vec<u8>)>,
+    /// The shapes of the list's series, if their values are in frames.
+    shapes: Option<Block>,
     timelines: Timelines,
+    sizes: Sizes,
+}
+
+/// What [`Encoding::Chunks`] needs to know of the series so far.
+#[derive(Default)]
+struct Sizes {
+    longest: usize,
+    bytes: usize,
+    bytes_as_minutes: usize,
 }
 
 /// The samples or rollups of one series, and the number of each.
@@ -46,14 +63,14 @@ pub(crate) struct Rows {
     pub(crate) numbers: Vec<Number>,
 }
 
-/// The encoded keys with which several small pages begin.
+/// The encoded keys with which several small pages begin, and what their frames expect.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyList {
     info: ListInfo,
     bytes: Arc<[u8]>,
     directory: Block,
-    /// The number of keys in each block.
-    counts: Vec<u16>,
+    /// For each block of keys.
+    expectations: Arc<[Expectations]>,
 }
 
 /// A segment that is being written.
@@ -92,6 +109,10 @@ struct Timelines {
     known: HashMap<Vec<u8>, u32, RandomState>,
     known_bytes: usize,
     differences: Vec<u8>,
+    /// The times and numbers of the previous series, and their index. The next one usually has the same.
+    last_times: Vec<i64>,
+    last_numbers: Vec<Number>,
+    last_index: u32,
 }
 
 impl Rows {
@@ -108,26 +129,35 @@ impl Rows {
 
 impl KeyList {
     /// Encodes as many of the ascending keys as fit. `number` makes the list differ from earlier ones
-    /// with the same keys, which a holder may no longer have.
+    /// with the same keys, which a holder may no longer have. The forecasts count from `origin`.
     pub(crate) fn new<'a>(
-        series: impl Iterator<Item = (&'a [u8], SeriesType)>,
+        series: impl Iterator<Item = (&'a [u8], SeriesType, Forecast)>,
         number: Number,
+        origin: i64,
     ) -> KeyList {
         let mut output = Output::new();
         let mut keys = KeyWriter::default();
-        for (key, series_type) in series {
-            keys.add(key, &series_type);
-            if keys.is_full(LIST_KEY_BYTES) {
-                keys.end_block(&mut output, 0);
-                let index_bytes = keys.entries.len() + keys.labels.0.serialized_size();
-                if output.bytes + index_bytes as u64 >= LIST_BYTES_MAX / 4 {
-                    break;
-                }
+        let mut targets = Targets::default();
+        let mut expectations = Vec::new();
+        let mut blocks = Vec::new();
+        let mut series = series.peekable();
+        let index_bytes = |keys: &KeyWriter| keys.entries.len() + keys.labels.0.serialized_size();
+        while series.peek().is_some()
+            && output.bytes + (index_bytes(&keys) as u64) < LIST_BYTES_MAX / 4
+        {
+            let mut expected = Expectations::new(origin);
+            while !keys.is_full(LIST_KEY_BYTES)
+                && let Some((key, series_type, forecast)) = series.next()
+            {
+                keys.add(key, &series_type);
+                expected.push(key, forecast, &mut targets);
             }
+            keys.end_block(&mut output, 0);
+            append(&output.write(&expected.encode()), &mut blocks);
+            expectations.push(expected);
         }
-        keys.end_block(&mut output, 0);
         let directory = keys.directory(&mut output);
-        let directory = output.write(&encode(&(directory, number), &[]));
+        let directory = output.write(&encode(&(directory, number, blocks.as_slice()), &[]));
         KeyList {
             info: ListInfo {
                 bytes: output.bytes as u32,
@@ -135,23 +165,25 @@ impl KeyList {
             },
             bytes: output.pending.into(),
             directory,
-            counts: keys.counts,
+            expectations: expectations.into(),
         }
     }
 
     pub(crate) fn key_count(&self) -> usize {
-        self.counts.iter().copied().map(usize::from).sum()
+        let blocks = self.expectations.iter();
+        blocks.map(|block| block.forecasts.len()).sum()
     }
 }
 
 impl PageWriter {
-    /// Starts a page. The times and sizes in `info` are ignored.
+    /// Starts a page. The times, sizes and encoding in `info` are ignored.
     pub(crate) fn new(info: PageInfo) -> PageWriter {
         PageWriter {
             info: PageInfo {
                 first: i64::MAX,
                 last: i64::MIN,
                 rows: 0,
+                encoding: None,
                 ..info
             },
             output: Output::new(),
@@ -160,29 +192,47 @@ impl PageWriter {
             has_slow_series: false,
             entries: Vec::new(),
             listed: None,
+            shapes: None,
             timelines: Timelines::default(),
+            sizes: Sizes::default(),
         }
     }
 
     /// Starts a page for [`PageWriter::finish_in_memory`] with the series of a list. `read` sets the
-    /// rows of the one at a position.
+    /// rows of the one at a position. It uses frames if `info` has that encoding.
     pub(crate) fn with_list(
         info: PageInfo,
         list: &KeyList,
         mut read: impl FnMut(usize, &mut Rows),
     ) -> PageWriter {
+        let mut frames = info.has_frames().then(FrameWriter::default);
         let mut writer = PageWriter::new(info);
         let mut rows = Rows::default();
         let mut position = 0;
-        for (block, &count) in list.counts.iter().enumerate() {
+        for (block, expected) in list.expectations.iter().enumerate() {
+            let count = expected.forecasts.len();
             for end in 1..=count {
                 read(position, &mut rows);
                 position += 1;
-                writer.add_rows(&rows);
-                if end == count || writer.section.bytes.len() >= DATA_BYTES {
-                    writer.end_data(block, end);
+                let Some(frames) = &mut frames else {
+                    writer.add_rows(&rows);
+                    if end == count || writer.section.bytes.len() >= DATA_BYTES {
+                        writer.end_data(block, end);
+                    }
+                    continue;
+                };
+                frames.add(expected, end - 1, writer.add_timeline(&rows), &rows);
+                if (end == count || frames.is_full())
+                    && let Some((bytes, series)) = frames.end_section()
+                {
+                    let data = writer.output.write(&bytes);
+                    writer.add_entry(block, end - series..end, data);
                 }
             }
+        }
+        if let Some(frames) = frames {
+            writer.shapes = Some(writer.output.write(&frames.finish()));
+            writer.info.encoding = Some(Encoding::Frames);
         }
         writer.info.list = Some(list.info);
         writer.listed = Some((list.clone(), std::mem::take(&mut writer.entries)));
@@ -241,7 +291,14 @@ impl PageWriter {
             timelines: &timelines,
             ..self.keys.directory(&mut self.output)
         };
-        let directory = self.output.write(&encode(&directory, &[]));
+        let mut directory = encode(&directory, &[]);
+        if let Some(shapes) = &self.shapes {
+            append(shapes, &mut directory);
+        }
+        let directory = self.output.write(&directory);
+        if (self.info.content, self.info.level) == (Content::Samples, Level::Block) {
+            self.info.encoding = Some(self.sizes.encoding());
+        }
         self.info.bytes = self.info.list_bytes() + self.output.bytes;
         let header = Header {
             author: author.id,
@@ -272,22 +329,33 @@ impl PageWriter {
     }
 
     fn add_rows(&mut self, rows: &Rows) {
-        let start = self.section.bytes.len();
-        let mut timeline = 0;
-        if !rows.buckets.is_empty() {
-            for bucket in &rows.buckets {
-                self.note_time(bucket.first_time, bucket.time);
-            }
-            self.has_slow_series |= is_slow(&rows.buckets);
-            chunk::append(&rows.buckets, &mut self.section.bytes);
-            timeline = self.timelines.add(rows, &self.info.numbers);
-            if self.timelines.is_full() {
-                self.end_timelines();
-            }
-        }
+        let timeline = self.add_timeline(rows);
         let Chunks { table, bytes } = &mut self.section;
+        let start = bytes.len();
+        if !rows.buckets.is_empty() {
+            chunk::append(&rows.buckets, bytes);
+        }
         table.timelines.push(timeline);
         table.chunk_lengths.push((bytes.len() - start) as u32);
+        if self.info.level == Level::Block {
+            self.sizes.add(&rows.buckets, bytes.len() - start);
+        }
+    }
+
+    /// Takes the times and numbers of a series, and returns the index of their timeline.
+    fn add_timeline(&mut self, rows: &Rows) -> u32 {
+        if rows.buckets.is_empty() {
+            return 0;
+        }
+        for bucket in &rows.buckets {
+            self.note_time(bucket.first_time, bucket.time);
+        }
+        self.has_slow_series |= is_slow(&rows.buckets);
+        let timeline = self.timelines.add(rows, &self.info.numbers);
+        if self.timelines.is_full() {
+            self.end_timelines();
+        }
+        timeline
     }
 
     /// Makes the page end no earlier than the Unix millisecond `last`.
@@ -304,22 +372,26 @@ impl PageWriter {
 
     fn end_section(&mut self) {
         let saving_min = self.saving_min(self.section.bytes.len());
-        self.end_data(self.keys.counts.len(), self.keys.table.lengths.len() as u16);
+        self.end_data(self.keys.counts.len(), self.keys.table.lengths.len());
         self.keys.end_block(&mut self.output, saving_min);
     }
 
     /// Writes the open section, whose series precede the position `end` in a block of keys.
-    fn end_data(&mut self, keys: usize, end: u16) {
+    fn end_data(&mut self, keys: usize, end: usize) {
         let section = std::mem::take(&mut self.section);
         if let Some(block) = self.write_chunks(&section) {
-            let entry = DataEntry {
-                keys: keys as u32,
-                series: end - section.table.timelines.len() as u16..end,
-                has_slow_series: std::mem::take(&mut self.has_slow_series),
-                block,
-            };
-            append(&entry, &mut self.entries);
+            self.add_entry(keys, end - section.table.timelines.len()..end, block);
         }
+    }
+
+    fn add_entry(&mut self, keys: usize, series: std::ops::Range<usize>, block: Block) {
+        let entry = DataEntry {
+            keys: keys as u32,
+            series: series.start as u16..series.end as u16,
+            has_slow_series: std::mem::take(&mut self.has_slow_series),
+            block,
+        };
+        append(&entry, &mut self.entries);
     }
 
     fn end_timelines(&mut self) {
@@ -329,10 +401,9 @@ impl PageWriter {
     }
 
     fn write_chunks(&mut self, Chunks { table, bytes }: &Chunks) -> Option<Block> {
-        let packed = match (self.info.content, self.info.level) {
+        let packed = match self.info.content {
             _ if bytes.is_empty() => return None,
-            (Content::Samples, Level::Live) => pack_quickly(&encode(table, bytes)),
-            (Content::Samples, _) => pack(&encode(table, bytes), self.saving_min(bytes.len())),
+            Content::Samples => pack(&encode(table, bytes), self.saving_min(bytes.len())),
             _ => pack(bytes, 0),
         };
         Some(self.output.write(&packed))
@@ -343,6 +414,22 @@ impl PageWriter {
         match self.info.level >= Level::Block {
             true => chunk_bytes / 5,
             false => 0,
+        }
+    }
+}
+
+impl Sizes {
+    fn add(&mut self, samples: &[Bucket], chunk_bytes: usize) {
+        self.longest = self.longest.max(samples.len());
+        self.bytes += KEY_BYTES_USUAL + chunk_bytes;
+        self.bytes_as_minutes +=
+            KEY_BYTES_USUAL + chunk_bytes * cost_as_minutes(samples) / samples.len().max(1);
+    }
+
+    fn encoding(&self) -> Encoding {
+        Encoding::Chunks {
+            longest: self.longest as u32,
+            rollup_percent: (100 * self.bytes_as_minutes / self.bytes.max(1)) as u8,
         }
     }
 }
@@ -443,6 +530,17 @@ impl Timelines {
     /// Returns the index of the timeline of `rows`, and adds it unless the page has it.
     fn add(&mut self, rows: &Rows, numbers: &Numbers) -> u32 {
         let times = rows.buckets.iter().map(|bucket| bucket.time);
+        if rows.numbers != self.last_numbers || !times.clone().eq(self.last_times.iter().copied()) {
+            self.last_index = self.find_or_add(rows, numbers);
+            self.last_numbers.clone_from(&rows.numbers);
+            self.last_times.clear();
+            self.last_times.extend(times);
+        }
+        self.last_index
+    }
+
+    fn find_or_add(&mut self, rows: &Rows, numbers: &Numbers) -> u32 {
+        let times = rows.buckets.iter().map(|bucket| bucket.time);
         let indices = rows
             .numbers
             .iter()
@@ -492,6 +590,18 @@ fn encode(table: &impl serde::Serialize, rest: &[u8]) -> Vec<u8> {
     append(table, &mut bytes);
     bytes.extend(rest);
     bytes
+}
+
+/// Returns whether rollups of minutes take less space than these samples.
+pub(crate) fn is_smaller_as_minutes(samples: &[Bucket]) -> bool {
+    cost_as_minutes(samples) < samples.len()
+}
+
+/// Estimates the size of a series in a page of [`Level::Minutes`], as a number of samples.
+fn cost_as_minutes(samples: &[Bucket]) -> usize {
+    let minute = |sample: &Bucket| sample.time.div_euclid(Tier::Minute.width());
+    let minutes = samples.chunk_by(|a, b| minute(a) == minute(b)).count();
+    samples.len().min(minutes * ROLLUP_SAMPLES)
 }
 
 /// Returns whether the samples can be those of a series that is rarely measured.

@@ -470,6 +470,16 @@ impl Hit {
         self.page().map_or(0, |info| info.tier().width())
     }
 
+    /// Returns whether the series has rollups here. A page of 1-minute rollups keeps the samples of some series.
+    pub(crate) fn has_rollups(&self) -> Result<bool> {
+        match self {
+            Hit::Page(open, index) if self.width() == Tier::Minute.width() => {
+                open.with_data(|data| data.has_rollups(*index))
+            }
+            _ => Ok(self.width() > 0),
+        }
+    }
+
     /// Visits the samples or rollups that may be within `times`, and some others.
     pub(crate) fn buckets(
         &self,
@@ -494,7 +504,7 @@ impl Hit {
         }
     }
 
-    /// Appends the samples within `times`. Its [`Hit::width`] must be zero.
+    /// Appends the samples within `times`. It must have no rollups.
     pub(crate) fn samples(
         &self,
         times: &RangeInclusive<i64>,

@@ -449,7 +449,10 @@ impl TieredSeries {
 
     /// Appends the data of `hit` that is within `times`, as rollups of at least `width`.
     fn read(&mut self, hit: &Hit, times: &RangeInclusive<i64>, width: i64) -> Result<()> {
-        let stored = hit.width();
+        let stored = match hit.has_rollups()? {
+            true => hit.width(),
+            false => 0,
+        };
         if stored < width {
             let mode = Mode::rollup(self.series.key.metric.as_bytes(), self.series.kind);
             let mut rollups = Resampler::new(mode, width, 0..i64::MAX);
@@ -487,6 +490,7 @@ mod tests {
             bytes: 1,
             follows: i64::from(hours.start) * HOUR - 1,
             list: None,
+            encoding: None,
         }
     }
 

@@ -191,6 +191,7 @@ impl<'s> Receiver<'s> {
         Ok(Receipt {
             generation: self.losses.generation(),
             wanted: self.wanted(author, &shipment.offers, delivery.now),
+            reads_frames: true,
         })
     }
 

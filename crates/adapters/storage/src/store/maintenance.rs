@@ -7,9 +7,11 @@ use super::logs::Logs;
 use super::recorder::Recorder;
 use crate::error::{Error, Result};
 use crate::merge::Merge;
-use crate::page::{Author, Page, UNSIGNED};
+use crate::page::{Author, Page, ROLLUP_SAMPLES, UNSIGNED};
 use peermon_api::RetentionView;
-use peermon_page_log::{Content, Cutoffs, Level, Log, PageInfo, Tier, seconds_that_fit};
+use peermon_page_log::{
+    Content, Cutoffs, Level, Log, PageInfo, ROLLUP_PERCENT_MAX, Room, Tier, seconds_that_fit,
+};
 use std::time::{Duration, Instant};
 
 /// The names of the tiers in the configuration.
@@ -30,14 +32,14 @@ const CHECK_INTERVAL: i64 = 7 * 86_400;
 const CHECK_BYTES: u64 = 16 << 20;
 /// Seconds after its last page at which an import counts as interrupted.
 const IMPORT_PAUSE_MAX: u64 = 300;
-/// The usual bytes of a sample, of a minute's rollup and of an hour's, for the series of hosts.
-const ROW_BYTES: [f64; 3] = [1.0, 3.0, 6.0];
+/// The usual size of a sample, for the series of hosts.
+const SAMPLE_BYTES: f64 = 1.0;
 
 /// How much a store keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The retention of samples, of 1-minute rollups and of 1-hour rollups. Process lists are kept
-    /// as long as samples, and events as long as 1-hour rollups.
+    /// The retention of samples, of 1-minute rollups and of 1-hour rollups. Samples that 1-minute rollups would not
+    /// shrink are kept in their place. Process lists are kept for the first period, and events for the last.
     pub retention: [Duration; 3],
     /// The size of all files in the directory, in bytes. A store that is larger deletes pages.
     pub size_max: u64,
@@ -55,15 +57,21 @@ pub struct Forecast {
 impl Limits {
     /// Estimates what fits. The arguments include the copies that the store has of other nodes.
     pub fn forecast(&self, series: f64, samples_per_second: f64) -> Forecast {
-        let rates = Tier::ALL.map(|tier| {
+        let mut rates = Tier::ALL.map(|tier| {
             let rollups = series * 1000.0 / tier.width() as f64;
-            samples_per_second.min(rollups) * ROW_BYTES[tier as usize]
+            samples_per_second.min(rollups * ROLLUP_SAMPLES as f64) * SAMPLE_BYTES
         });
+        let mut retention = self.retention;
+        if rates[1] * 100.0 > rates[0] * f64::from(ROLLUP_PERCENT_MAX) {
+            (rates[1], retention[0]) = (0.0, retention[1]);
+        }
         let usable = 1.0 - 1.0 / HEADROOM_DIVISOR as f64;
-        let tiers = rates.into_iter().zip(self.retention);
+        let tiers = rates.into_iter().zip(retention);
         let needed: f64 = tiers.map(|(rate, time)| rate * time.as_secs_f64()).sum();
+        let mut seconds = seconds_that_fit(self.size_max as f64 * usable, rates, retention);
+        seconds[0] = seconds[0].min(self.retention[0].as_secs_f64());
         Forecast {
-            seconds: seconds_that_fit(self.size_max as f64 * usable, rates, self.retention),
+            seconds,
             size_needed: (needed / usable).ceil() as u64,
         }
     }
@@ -184,16 +192,12 @@ impl Maintenance {
         self.is_expiry_due = true;
     }
 
-    /// Returns whether a running import is still filling the period that a page is merged into.
+    /// Returns whether a running import is still filling the period of `span` seconds around a page.
     /// That period is in the past, so each page would otherwise get rollups of its own at once.
-    fn awaits_import(&self, info: &PageInfo, now: i64) -> bool {
-        let next = match info.level {
-            Level::Block => Level::Minutes,
-            _ => Level::Hours,
-        };
+    fn awaits_import(&self, info: &PageInfo, span: i64, now: i64) -> bool {
         self.import.as_ref().is_some_and(|(last, arrived)| {
             last.part == info.part
-                && last.created / next.span() == info.created / next.span()
+                && last.created / span == info.created / span
                 && now.abs_diff(*arrived) < IMPORT_PAUSE_MAX
         })
     }
@@ -323,11 +327,16 @@ impl Maintenance {
     }
 
     fn start_merge(&mut self, logs: &mut Logs, recorder: &mut Recorder, now: i64) -> Result<()> {
-        let bytes_max = MERGE_BYTES_MAX.min(self.budget() / MERGE_DIVISOR);
+        let room = Room {
+            page_bytes: MERGE_BYTES_MAX.min(self.budget() / MERGE_DIVISOR),
+            is_full: self.is_full(logs),
+        };
         let own = &logs.own().pages;
         let is_in_head = recorder.is_in_head();
-        let is_open = |info: &PageInfo| is_in_head(info) || self.awaits_import(info, now);
-        let next = own.next_merge(now, bytes_max, is_open);
+        let is_open =
+            |info: &PageInfo, span| is_in_head(info) || self.awaits_import(info, span, now);
+        let cutoffs = Cutoffs::new(own, self.limits.retention, now);
+        let next = own.next_merge(&cutoffs, room, is_open);
         if next
             .as_ref()
             .is_none_or(|(info, _)| info.level > Level::Recent)

@@ -193,6 +193,19 @@ impl Store {
         self.logs.sync()
     }
 
+    /// Saves at the Unix second `now`, and merges the own pages that have frames, so that version 1.0 can read all of
+    /// the log after a rollback. It stops soon after `deadline`.
+    pub fn merge_frames(&mut self, now: i64, deadline: Instant) -> Result<()> {
+        let has_frames = |logs: &Logs| logs.own().pages.pages().any(|p| p.info().has_frames());
+        if has_frames(&self.logs) {
+            self.maintenance.cancel();
+            self.recorder.avoid_frames();
+            self.save_log(now)?;
+        }
+        while has_frames(&self.logs) && instant() < deadline && self.step(now, deadline)? {}
+        Ok(())
+    }
+
     /// Returns the file with the pages of the last save, unless those are about to be merged. They survive a
     /// power failure once the caller has synchronised it, which need not hold up the store.
     pub fn last_saved_file(&self) -> Result<Option<File>> {
@@ -491,7 +504,12 @@ impl Store {
     }
 
     /// Returns the next request of a link, or `None` if the store no longer has the log.
+    ///
+    /// While a link of the own log [refuses frames](Link::refuses_frames), the store makes none.
     pub fn ship(&self, author: NodeId, link: &Link) -> Result<Option<(Plan, Shipment)>> {
+        if author == self.author.id && link.refuses_frames() {
+            self.recorder.avoid_frames();
+        }
         let Some(log) = self.logs.all.get(&author) else {
             return Ok(None);
         };

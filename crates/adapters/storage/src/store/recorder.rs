@@ -8,7 +8,8 @@ use peermon_api::JournalEvent;
 use peermon_api::hardware::KERNEL_WARNING;
 use peermon_api::history::JOB_EVENTS;
 use peermon_model::{Point, Timestamp};
-use peermon_page_log::{Content, Epoch, Level, Log, Number, PageInfo};
+use peermon_page_log::{Content, Encoding, Epoch, Level, Log, Number, PageInfo};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,6 +24,10 @@ const LIST_INTERVAL: i64 = 15_000;
 const HEAD_NUMBERS: Number = Head::NUMBERS_MAX - 64;
 /// Data that is further ahead of the clock, in milliseconds, is from before the clock stepped back.
 pub(super) const CLOCK_LEAD_MAX: i64 = 60_000;
+/// The saves without frames after a start, in which the holders answer, and after a holder has refused frames.
+/// Each link makes a request at least every third save.
+const SAVES_AFTER_START: u32 = 2;
+const SAVES_AFTER_REFUSAL: u32 = 20;
 const PROCESSES: &str = "processes";
 
 #[derive(Debug)]
@@ -39,6 +44,9 @@ pub(super) struct Recorder {
     retired: Option<Arc<Mutex<Head>>>,
     /// The Unix second of the head's first page, or of its creation.
     head_created: Option<i64>,
+    /// The saves before pages may have frames, and whether a page of the head has them.
+    saves_without_frames: Cell<u32>,
+    has_frames: bool,
     /// The first number that is in no saved page, and the first that is in no page at all.
     unsaved: Number,
     unsent: Number,
@@ -76,6 +84,8 @@ impl Recorder {
             head: Arc::new(Mutex::new(Head::new(start))),
             retired: None,
             head_created: None,
+            saves_without_frames: Cell::new(SAVES_AFTER_START),
+            has_frames: false,
             unsaved: start,
             unsent: start,
             saved_until: until.clone(),
@@ -149,6 +159,11 @@ impl Recorder {
         self.sent_until.clear();
     }
 
+    /// Makes the next pages readable by version 1.0. The next save starts to merge those that are not.
+    pub(super) fn avoid_frames(&self) {
+        self.saves_without_frames.set(SAVES_AFTER_REFUSAL);
+    }
+
     pub(super) fn rename(&mut self, name: &str) {
         self.naming.former_name = std::mem::replace(&mut self.naming.name, name.into());
     }
@@ -214,7 +229,9 @@ impl Recorder {
         if let Some(level) = level {
             let created = *self.head_created.get_or_insert(now);
             for part in parts {
-                let info = self.describe(&part, Content::Samples, level, created);
+                let mut info = self.describe(&part, Content::Samples, level, created);
+                info.encoding = (self.saves_without_frames.get() == 0).then_some(Encoding::Frames);
+                self.has_frames |= info.has_frames();
                 writers.push(head.write(info, from));
             }
             let lists = self.take_lists(from, is_save);
@@ -244,9 +261,13 @@ impl Recorder {
         let period = |time: i64| time.div_euclid(Level::Recent.span());
         let is_due = self.head_created.map(period) != Some(period(now))
             || self.is_head_full(bytes_max)
-            || self.head_numbers().count() as Number >= HEAD_NUMBERS;
+            || self.head_numbers().count() as Number >= HEAD_NUMBERS
+            || (self.has_frames && self.saves_without_frames.get() > 0);
+        self.saves_without_frames
+            .update(|saves| saves.saturating_sub(1));
         self.free_retired();
         if is_due {
+            self.has_frames = false;
             let next = self.head.lock().successor(self.open, &self.naming);
             self.retired = Some(std::mem::replace(
                 &mut self.head,
@@ -326,6 +347,7 @@ impl Recorder {
             bytes: 0,
             follows: until.get(part).copied().unwrap_or(0),
             list: None,
+            encoding: None,
         }
     }
 }

@@ -300,6 +300,21 @@ fn copy_has_everything_and_restores_a_lost_store() -> Result<(), Error> {
 }
 
 #[test]
+fn holder_replaces_its_blocks_with_the_one_that_joins_them() -> Result<(), Error> {
+    let [mut node, mut holder] = [1, 2].map(|number| Node::new(number, Limits::default()));
+    let all = [node.own("a", Principal::Host)];
+    node.store.save(node.now)?;
+    for hour in 1..=6 {
+        node.record(&all, node.now..node.now + HOUR, 15);
+        node.send(1, &mut holder)?;
+        assert_eq!(holder.files().len(), if hour < 6 { hour } else { 1 });
+    }
+    assert_eq!(holder.totals(1)?, node.totals(1)?);
+    assert_eq!(holder.send(1, &mut node)? + node.send(1, &mut holder)?, 0);
+    Ok(())
+}
+
+#[test]
 fn holder_keeps_the_series_of_targets_through_its_own_crash() -> Result<(), Error> {
     let (mut node, mut holder) = node_and_holder()?;
     holder.store.set_author_state(id(1), None, true)?;
@@ -440,10 +455,11 @@ fn assert_increase(node: &mut Node, expected: f64) -> Result<(), Error> {
         };
         let mut cursor = node.store.start_read(TierCursor::new(query, |_| true));
         let read = cursor.read(peermon_platform::clock::instant() + Duration::from_mins(1))?;
-        assert!(
-            age == 0 || read[0].rollups[0].0 == seconds * 1000,
-            "{read:?}"
-        );
+        // So few samples get no 1-minute rollups, unless they come every second.
+        let width = read[0].rollups.first().map(|(width, _)| *width);
+        let has_minutes = age > 0 && read[0].buckets().map(|(_, one)| one.count).sum::<u64>() > 500;
+        let is_rolled_up = seconds == HOUR || has_minutes;
+        assert_eq!(width, is_rolled_up.then_some(seconds * 1000), "{read:?}");
 
         let values = Vec::from_iter(read[0].buckets().flat_map(|(_, one)| [one.first, one.last]));
         let step = |pair: &[f64]| {
@@ -509,9 +525,13 @@ fn clock_that_steps_back_is_no_reset_in_any_tier() -> Result<(), Error> {
                 second - step
             }
         };
-        let seconds = (HOUR - 300..=HOUR + 600).step_by(10);
-        count(&mut node, seconds.map(|second| (clock(second), second)))?;
-        assert_increase(&mut node, 900.0)?;
+        let seconds = HOUR - 300..=HOUR + 600;
+        let total = |second| 10 * second + second * second % 15 / 2;
+        count(
+            &mut node,
+            seconds.map(|second| (clock(second), total(second))),
+        )?;
+        assert_increase(&mut node, 9000.0)?;
     }
     Ok(())
 }

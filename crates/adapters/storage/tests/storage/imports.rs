@@ -86,7 +86,8 @@ fn import_ages_like_recorded_history_but_stays_apart_from_it() -> Result<(), Err
         let buckets = imported.buckets().filter(|(width, _)| *width == tier);
         buckets.map(|(_, bucket)| bucket.count).sum::<u64>() / 240
     });
-    assert_eq!(hours, [8 * 24, 15 * 24, 24]);
+    // Rollups of minutes would be larger than these samples, which stay in their place.
+    assert_eq!(hours, [8 * 24, 0, 16 * 24]);
 
     let request = ReadLog {
         selectors: vec![Selector::all()],

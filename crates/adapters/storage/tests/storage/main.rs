@@ -1,6 +1,7 @@
 //! Tests of the store with simulated time, and of the SQL engine.
 
 mod copies;
+mod formats;
 mod imports;
 mod promql;
 mod slices;

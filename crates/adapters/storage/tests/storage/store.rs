@@ -94,7 +94,7 @@ fn filter(metric: &str) -> SeriesFilter {
 
 /// Returns an incompressible integer that is small enough for sums to be exact.
 fn noise(time: i64) -> f64 {
-    (BuildHasherDefault::<DefaultHasher>::new().hash_one(time) >> 24) as f64
+    (BuildHasherDefault::<DefaultHasher>::new().hash_one(time) >> 25) as f64
 }
 
 fn brute_force(range: Range<i64>, interval: usize, step: i64) -> Vec<Bucket> {
@@ -134,10 +134,10 @@ fn rollups_equal_a_brute_force_calculation() {
     let mut end = START;
     for round in 0..330 {
         let range = end..end + 4840;
-        let total = |time: i64| (time as f64, 3.0 * (time % 50_020 / 20 + 1) as f64);
-        fixture.append(&counter, range.clone().step_by(20).map(total));
+        let total = |time: i64| (time as f64, 0.75 * (time % 50_020 / 5 + 1) as f64);
+        fixture.append(&counter, range.clone().step_by(5).map(total));
         end = range.end;
-        fixture.record(range, 20);
+        fixture.record(range, 5);
         if round % 100 == 0 {
             fixture = Fixture::open(fixture.close(), limits);
         }
@@ -146,7 +146,7 @@ fn rollups_equal_a_brute_force_calculation() {
     for (days, step) in [(0, DAY), (0, HOUR), (9, 60), (9, 300), (18, 30), (18, 1)] {
         let range = START + days * DAY..end;
         let found = fixture.read("gauge", range.clone(), step);
-        assert!(found == brute_force(range.clone(), 20, step), "step {step}");
+        assert!(found == brute_force(range.clone(), 5, step), "step {step}");
 
         let rates = fixture.read("counter", range, step);
         assert!(rates.len() + 1 >= found.len());
@@ -183,7 +183,7 @@ fn size_limit_holds_for_a_year_and_can_be_lowered() {
             let short_lived = series(&format!("job.{from}.{job}"), Kind::Gauge);
             fixture.append(&short_lived, [(from as f64, 1.0)]);
         }
-        fixture.record(from..from + DAY, 30);
+        fixture.record(from..from + DAY, 15);
         assert!(
             fixture.size() <= limits.size_max,
             "{} bytes",
@@ -192,9 +192,9 @@ fn size_limit_holds_for_a_year_and_can_be_lowered() {
     }
 
     assert_eq!(fixture.store.take_dropped(), 0);
-    assert!(fixture.read("gauge", ALWAYS, HOUR) == brute_force(START..end, 30, HOUR));
+    assert!(fixture.read("gauge", ALWAYS, HOUR) == brute_force(START..end, 15, HOUR));
     assert_eq!(fixture.read("gauge", START..START + DAY, 0).len(), 24);
-    assert_eq!(fixture.read("gauge", end - DAY..end, 0).len(), 2880);
+    assert_eq!(fixture.read("gauge", end - DAY..end, 0).len(), 5760);
 
     let tiers = fixture.store.retention(end);
     let limited = tiers.iter().map(|tier| tier.limited_by_size);
@@ -318,7 +318,7 @@ fn clock_that_jumps_years_ahead_and_returns_deletes_nothing() -> Result<(), Erro
     let mut fixture = Fixture::new(limits);
     let record_hours = |fixture: &mut Fixture, from: i64, hours: i64| {
         for start in (from..from + hours * HOUR).step_by(HOUR as usize) {
-            fixture.record(start..start + HOUR, 600);
+            fixture.record(start..start + HOUR, 5);
         }
     };
     record_hours(&mut fixture, START, 24);
@@ -330,14 +330,14 @@ fn clock_that_jumps_years_ahead_and_returns_deletes_nothing() -> Result<(), Erro
     record_hours(&mut fixture, FUTURE, 12);
     record_hours(&mut fixture, START + DAY, 1);
 
-    assert_eq!(fixture.read("gauge", START..START + DAY, 0).len(), 24 * 6);
+    assert_eq!(fixture.read("gauge", START..START + DAY, 0).len(), 24 * 720);
     assert_eq!(fixture.store.search_events(&all_events())?.events.len(), 1);
 
     // Samples expire as usual afterwards, and their rollups remain.
     record_hours(&mut fixture, START + DAY + HOUR, 6 * 24);
     let view = &fixture.store.retention(START + 7 * DAY + HOUR)[0];
     assert!(view.achieved_seconds < (3 * DAY) as f64, "{view:?}");
-    assert_eq!(fixture.sample_count(), (7 * 24 + 1 + 12) * 6);
+    assert_eq!(fixture.sample_count(), (7 * 24 + 1 + 12) * 720);
     Ok(())
 }
 

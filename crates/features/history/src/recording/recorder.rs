@@ -20,6 +20,8 @@ use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
+/// The time that a stopping daemon spends on [`Store::merge_frames`].
+const LAST_MERGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between process lists, and the least between the pages that holders get before a save.
 pub(crate) const TICK: Duration = Duration::from_secs(2);
 /// The label of [`USER_CPUS`] and [`USER_MEMORY`].
@@ -150,6 +152,12 @@ pub(crate) fn start(cx: &Context, worker: &Worker, present_since: PresentSince) 
             saved = worker.save().await;
             worker.run(Store::sync).await.ok();
         }
+        let merge = |store: &mut Store| {
+            let deadline = peermon_platform::clock::instant() + LAST_MERGE_TIMEOUT;
+            store.merge_frames(crate::seconds(peermon_runtime::now()), deadline)?;
+            store.sync()
+        };
+        worker.run(merge).await.ok();
         if saved.is_err() && worker.is_enabled() {
             tracing::error!(
                 "the samples since the last successful save are lost, unless another node has a \
