@@ -34,7 +34,7 @@ const MIB: u64 = 1 << 20;
 pub(super) struct Options {
     #[command(flatten)]
     period: PeriodArgs,
-    /// Accept that history older than history.retention.raw is kept only as rollups
+    /// Accept that history older than history.retention.raw may be kept only as rollups
     #[arg(long, requires = "history")]
     allow_rollups: bool,
     /// Import the rest if Prometheus has native histograms, which peermon cannot store
@@ -67,7 +67,7 @@ struct Report {
     estimated_samples: u64,
     estimated_bytes: u64,
     free_bytes: u64,
-    /// The Unix second before which the node keeps only rollups, if the import is affected.
+    /// The Unix second before which the node may keep only rollups, if the import is affected.
     rollups_before: Option<u32>,
     fits: bool,
     /// Why it does not fit, each with the next step.
@@ -344,7 +344,7 @@ fn print_estimate(report: &Report, output: &mut Output<'_>) -> Result<(), Failur
     if let Some(second) = report.rollups_before {
         output.entry(
             "retention",
-            &format!("only rollups before {}", time(second)),
+            &format!("rollups can replace the samples before {}", time(second)),
         )?;
     }
     output.entry("fits", if report.fits { "yes" } else { "no" })?;

@@ -29,7 +29,8 @@ fn interrupted_and_repeated_imports_give_the_answers_of_prometheus() -> Result<(
     lab.has_http = true;
     lab.start("")?;
     lab.start("")?;
-    let end = now() / (2 * HOUR) * 2 * HOUR - 6 * HOUR;
+    // The import takes it in two periods, which meet at a multiple of six hours.
+    let end = now() / (6 * HOUR) * 6 * HOUR - 10 * HOUR;
     let period = end - 5 * HOUR..end;
     backfill(&lab, &period)?;
     let config = json!({"global": {"external_labels": {"site": "a", "replica": "1"}}});

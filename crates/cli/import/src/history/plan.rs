@@ -4,12 +4,14 @@ use super::REQUEST_BYTES;
 use super::server::{Contents, Server, StoredSeries};
 use peermon_api::ConnectionExt;
 use peermon_client::Client;
-use peermon_history::import::api::{ImportPeriod, ImportState, MeasureImport, PERIOD_SECONDS_MAX};
+use peermon_history::import::api::{
+    ImportPeriod, ImportState, MeasureImport, PERIOD_SECONDS_MAX, SERIES_SAMPLES_MAX,
+};
 use peermon_terminal::Failure;
 
-/// The lengths of the periods that are copied at a time, in seconds. All divide the six hours of a
-/// page of rollups.
-const STEPS: [u32; 5] = [300, 900, 1800, 3600, PERIOD_SECONDS_MAX];
+/// The lengths of the periods that are copied at a time, in seconds. All divide the six hours of the
+/// longest page of samples.
+const STEPS: [u32; 6] = [300, 900, 1800, 3600, 7200, PERIOD_SECONDS_MAX];
 /// The compressed samples of one period, and the fraction of the node's size limit that they may
 /// take. They become one page. Each period repeats all labels, so short ones are slow and large.
 const STEP_BYTES_MAX: u64 = 32 << 20;
@@ -27,7 +29,7 @@ pub(super) struct Plan {
     /// Oldest first.
     pub(super) periods: Vec<ImportPeriod>,
     samples_per_second: f64,
-    /// For samples, 1-minute rollups and 1-hour rollups.
+    /// For samples, for what remains of them after their retention, and for 1-hour rollups.
     bytes_per_second: [f64; 3],
 }
 
@@ -71,32 +73,43 @@ impl Plan {
 
     /// Estimates the space in all tiers that the node's retention keeps at the Unix second `now`.
     pub(super) fn bytes(&self, state: &ImportState, now: u32) -> u64 {
-        let of_tier = |tier: usize| {
+        let [raw, minute, hour] = [0, 1, 2].map(|tier: usize| {
             let start =
                 u64::from(now).saturating_sub(state.retention[tier] + OVERHANG[tier]) as u32;
             let periods = self.periods.iter();
             let kept = periods.map(|period| period.to.saturating_sub(period.from.max(start)));
             // The samples of any age are stored until they have rollups.
             let seconds = (kept.sum::<u32>()).max(self.seconds().min(OVERHANG[tier] as u32));
-            self.bytes_per_second[tier] * f64::from(seconds)
-        };
-        (0..OVERHANG.len()).map(of_tier).sum::<f64>().round() as u64
+            f64::from(seconds)
+        });
+        let tiers = [raw, (minute - raw).max(0.0), hour]
+            .into_iter()
+            .zip(self.bytes_per_second);
+        tiers
+            .map(|(seconds, rate)| seconds * rate)
+            .sum::<f64>()
+            .round() as u64
     }
 }
 
-/// Returns the longest of [`STEPS`] whose periods have at most `bytes_max` of samples.
+/// Returns the longest of [`STEPS`] whose periods have at most `bytes_max` of samples, and no series with too many.
 fn choose_step(
     server: &Server<'_>,
     missing: &[ImportPeriod],
     bytes_max: u64,
 ) -> Result<u32, Failure> {
-    let mut bytes = 0;
+    let (mut bytes, mut samples) = (0, 0);
     let parts = divide(missing, STEPS[0]);
     // The newest part shows what a site has added lately, such as native histograms.
     for probe in spread(&parts).into_iter().chain(parts.last().copied()) {
-        bytes = bytes.max(server.read(probe)?.sample_bytes() as u64);
+        let contents = server.read(probe)?;
+        bytes = bytes.max(contents.sample_bytes() as u64);
+        samples = samples.max(contents.longest_series());
     }
-    let fits = |step: &u32| bytes * u64::from(step / STEPS[0]) <= bytes_max;
+    let fits = |step: &u32| {
+        let factor = step / STEPS[0];
+        bytes * u64::from(factor) <= bytes_max && samples * factor as usize <= SERIES_SAMPLES_MAX
+    };
     Ok(STEPS.into_iter().rfind(fits).unwrap_or(STEPS[0]))
 }
 

@@ -238,6 +238,13 @@ impl Contents {
             .map(|chunk| chunk.len().saturating_sub(CHUNK_START_BYTES))
             .sum()
     }
+
+    /// Returns the most samples that the chunks of one series have.
+    pub(super) fn longest_series(&self) -> usize {
+        let count = |chunk: &Vec<u8>| Some(usize::from(u16::from_be_bytes(*chunk.first_chunk()?)));
+        let of_series = |series: &StoredSeries| series.chunks.iter().filter_map(count).sum();
+        self.series.iter().map(of_series).max().unwrap_or(0)
+    }
 }
 
 impl StoredSeries {

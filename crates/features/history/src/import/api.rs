@@ -10,7 +10,9 @@ use std::time::Duration;
 use utoipa::ToSchema;
 
 /// The longest period of an [`ImportBatch`], in seconds.
-pub const PERIOD_SECONDS_MAX: u32 = 2 * 3600;
+pub const PERIOD_SECONDS_MAX: u32 = 6 * 3600;
+/// The samples of one series in one period, which take 16 MB while they are encoded.
+pub const SERIES_SAMPLES_MAX: usize = 150_000;
 /// A request can wait for the rollups of eight days.
 const TIMEOUT: Duration = Duration::from_mins(10);
 
@@ -74,7 +76,7 @@ pub struct ImportSeries {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MeasureImport {
-    /// At most two hours.
+    /// At most six hours.
     pub period: ImportPeriod,
     /// The series, in the same order as for an import.
     pub series: Vec<ImportSeries>,
@@ -101,7 +103,7 @@ pub struct ImportSize {
 pub struct ImportBatch {
     /// Any text that identifies the server, such as its URL.
     pub origin: String,
-    /// At most two hours, of which the node has imported nothing from this server.
+    /// At most six hours, of which the node has imported nothing from this server.
     pub period: ImportPeriod,
     /// The number of series in the earlier batches of the period.
     pub offset: u64,

@@ -9,7 +9,7 @@ use crate::seconds;
 use crate::store::worker::Worker;
 use api::{
     FinishImport, FinishedImport, ImportBatch, ImportPeriod, ImportSeries, ImportSize, ImportState,
-    ImportStateQuery, ImportTotals, MeasureImport, PERIOD_SECONDS_MAX,
+    ImportStateQuery, ImportTotals, MeasureImport, PERIOD_SECONDS_MAX, SERIES_SAMPLES_MAX,
 };
 use data_encoding::BASE64;
 use parking_lot::Mutex;
@@ -27,9 +27,6 @@ use tokio_util::task::AbortOnDropHandle;
 const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 /// How far ahead of this node's clock a period may end, in seconds, as for remote write.
 const LEAD_MAX: i64 = 600;
-/// The samples of one series in one period, which take 16 MB while they are encoded. That allows
-/// one every 50 ms.
-const SERIES_SAMPLES_MAX: usize = 150_000;
 
 #[derive(Clone)]
 struct Imports {
