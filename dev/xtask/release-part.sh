@@ -51,7 +51,8 @@ packages | recipes)
 upgrade)
     run_make deps test-build
     next=$(dev/xtask/next-version.sh)
-    run_tests NEXT_PEERMON="$next"
+    previous=$(dev/xtask/previous-version.sh)
+    run_tests NEXT_PEERMON="$next" PREVIOUS_PEERMON="$previous"
     ;;
 reference | old-data)
     run_make deps

@@ -246,7 +246,7 @@ impl Site {
 }
 
 /// Serves one constant series, and returns the URL.
-fn start_exporter(lab: &Lab) -> Result<(Process, String)> {
+pub(super) fn start_exporter(lab: &Lab) -> Result<(Process, String)> {
     lab.write("www/metrics.txt", "app_ready 1\n")?;
     let address = free_address()?;
     let mut server = Command::new("python3");
