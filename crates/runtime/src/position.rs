@@ -11,6 +11,12 @@ use std::hash::{BuildHasher, Hash};
 pub struct Position(usize);
 
 impl Position {
+    /// Returns the value that is expected to be wanted next.
+    #[inline]
+    pub fn peek<'a, K, V, S>(&self, map: &'a IndexMap<K, V, S>) -> Option<&'a V> {
+        map.get_index(self.0).map(|(_, value)| value)
+    }
+
     /// Like [`IndexMap::get_mut`]. The map may change between calls.
     #[inline]
     pub fn find<'a, K: Hash + Eq, V, S: BuildHasher>(

@@ -129,7 +129,7 @@ impl<'a> Reader<'a> {
         let time_unit = self.time_unit;
         let own_time =
             |time: Option<f64>| Some(Timestamp::from_millis((time? * time_unit?).round() as i64));
-        if let Some((series_text, (value, time))) = split_line(line)
+        if let Some((series_text, (value, time))) = split_line(line, buffer.expected_length())
             && buffer.record_known_line(series_text, value, own_time(time))
         {
             self.has_samples = true;
@@ -305,18 +305,26 @@ fn base_unit(word: &str) -> Unit {
 
 /// Returns the name and labels as they were written, and the value and timestamp, without checking the former.
 ///
-/// It is only right if [`parse_line`] has returned the same text for another line.
-fn split_line(line: &[u8]) -> Option<(&[u8], Reading)> {
+/// It is only right if [`parse_line`] has returned the same text for another line. The line is not searched if that
+/// text has the `expected` length.
+fn split_line(line: &[u8], expected: Option<usize>) -> Option<(&[u8], Reading)> {
     if line.len() > LINE_BYTES_MAX {
         return None;
     }
-    let exemplar = memchr_iter(b'#', line).find(|start| line[*start..].starts_with(b"# {"));
-    let end = match memrchr(b'}', &line[..exemplar.unwrap_or(line.len())]) {
-        Some(brace) => brace + 1,
-        None => memchr2(b' ', b'\t', line)?,
+    let split_at = |end: usize| {
+        let (series_text, rest) = line.split_at(end);
+        Some((series_text, parse_value(str::from_utf8(rest).ok()?).ok()?))
     };
-    let (series_text, rest) = line.split_at(end);
-    Some((series_text, parse_value(str::from_utf8(rest).ok()?).ok()?))
+    let expected = expected.filter(|end| line.get(*end) == Some(&b' '));
+    expected.and_then(split_at).or_else(|| {
+        let exemplar = memchr_iter(b'#', line).find(|start| line[*start..].starts_with(b"# {"));
+        split_at(
+            match memrchr(b'}', &line[..exemplar.unwrap_or(line.len())]) {
+                Some(brace) => brace + 1,
+                None => memchr2(b' ', b'\t', line)?,
+            },
+        )
+    })
 }
 
 /// Returns the name and labels as they were written, the sample and its timestamp.
@@ -522,10 +530,14 @@ mod tests {
 
     /// Polls `text` twice in pieces of `size` bytes, and returns what each poll gave.
     fn poll_twice(text: &str, size: usize) -> [String; 2] {
+        poll_each([text; 2], size)
+    }
+
+    fn poll_each(texts: [&str; 2], size: usize) -> [String; 2] {
         let definition = json!({"kind": "exec", "target": "x", "drop": ["b"], "series_max": 3});
         let (_, env) = crate::polling::trial::testing::source(definition);
         let bus = peermon_runtime::Bus::default();
-        [(); 2].map(|()| {
+        texts.map(|text| {
             let mut reader = Reader::new(&env);
             let mut pieces = text.as_bytes().chunks(size);
             let result = pieces.try_for_each(|piece| reader.push(piece));
@@ -540,6 +552,19 @@ mod tests {
             let samples = Vec::from_iter(samples);
             format!("{result:?} {samples:?} {:?}", buffer.take_warnings())
         })
+    }
+
+    #[test]
+    fn line_is_not_split_where_another_one_was() {
+        let before = "a 1\ncde 2\nc 3";
+        for text in [
+            "a 1\nc 4 5\ncde 6",
+            "a 1\ncde 2\ncde5 6",
+            "a 1\ncde 2\nc {k=\"1\"} 7",
+        ] {
+            let [_, found] = poll_each([before, text], usize::MAX);
+            assert_eq!(found, poll_twice(text, usize::MAX)[0], "{text}");
+        }
     }
 
     #[test]

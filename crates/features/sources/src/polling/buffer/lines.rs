@@ -26,6 +26,8 @@ pub(super) enum Outcome {
 struct Line {
     outcome: Outcome,
     is_in_poll: bool,
+    /// The bytes of its name and labels.
+    length: u32,
 }
 
 impl Lines {
@@ -44,12 +46,18 @@ impl Lines {
         Some(line.outcome)
     }
 
-    pub(super) fn insert(&mut self, series_text: impl Hash, outcome: Outcome) {
+    /// Returns the length of the line that followed the last one in the previous poll.
+    pub(super) fn expected_length(&self) -> Option<usize> {
+        Some(self.position.peek(&self.outcomes)?.length as usize)
+    }
+
+    pub(super) fn insert(&mut self, series_text: impl Hash, length: usize, outcome: Outcome) {
         if self.outcomes.len() < self.count_max {
             let hash = self.outcomes.hasher().hash_one(series_text);
             let line = Line {
                 outcome,
                 is_in_poll: true,
+                length: length as u32,
             };
             self.outcomes.insert(hash, line);
         }

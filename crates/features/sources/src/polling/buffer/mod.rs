@@ -239,9 +239,14 @@ impl Buffer {
     ) -> Result<(), Refusal> {
         let outcome = self.apply(sample, Update::Set, builtin)?;
         if matches!(outcome, Outcome::Recorded(_)) || self.memory.grow(LINE_BYTES).is_ok() {
-            self.lines.insert(series_text, outcome);
+            self.lines.insert(series_text, series_text.len(), outcome);
         }
         Ok(())
+    }
+
+    /// Returns the length that the next line's name and labels have, if the target lists its series as before.
+    pub(crate) fn expected_length(&self) -> Option<usize> {
+        self.lines.expected_length()
     }
 
     /// Records a value without allocating. Returns `false` if that takes [`Buffer::record_line`].
@@ -631,7 +636,7 @@ impl Buffer {
         }
         let key = self.keys.report_key(self.keys.target(target), metric);
         let hash = self.add_report(key, metric, value);
-        self.report_lines.insert(line, Outcome::Recorded(hash));
+        self.report_lines.insert(line, 0, Outcome::Recorded(hash));
     }
 
     fn add_report(&mut self, key: SeriesKey, metric: &Metric, value: f64) -> KeyHash {
