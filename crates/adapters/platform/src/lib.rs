@@ -4,6 +4,7 @@
 //! and threads inherit the machine of the code that starts them. Timers are tokio's, whose clock the
 //! simulator pauses. See `dev/docs/decisions.md`.
 
+mod alarm;
 pub mod allocator;
 pub mod clock;
 pub mod disk;
@@ -14,6 +15,7 @@ mod task;
 pub mod thread;
 mod workers;
 
+pub use alarm::Alarm;
 pub use executor::Executor;
 pub use machine::{BoxFuture, HttpRequest, Machine, Stream, enter, simulated};
 pub use task::{spawn, spawn_blocking};
