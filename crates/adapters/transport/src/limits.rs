@@ -15,10 +15,13 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The idle timeout of a connection that is used periodically: one whose predecessor was last used
 /// within this time. A connection that the peer dialled has it too, because it is expensive to reopen.
 pub(crate) const LONG_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
-/// A ping is sent after this long without a frame. It also keeps NAT mappings alive.
-pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// A ping is sent after this long without a frame. It also keeps NAT mappings alive. A connection that
+/// copies history has a frame at least every 6 s, and so needs none.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(7);
 /// A connection is closed if a ping is not answered within this time.
-pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(8);
+/// The time for the HTTP/2 handshake of an accepted connection.
+pub(crate) const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of a non-member's connection.
 pub(crate) const GUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failed `accept`, which would otherwise spin while file descriptors are exhausted.

@@ -8,12 +8,13 @@ use crate::budget::Meter;
 use crate::limits::{HEADER_BYTES_MAX, PING_INTERVAL, PING_TIMEOUT, SLOT_BYTES};
 use h2::{Ping, PingPong};
 use parking_lot::Mutex;
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// What a client sends before its first frame (RFC 9113, section 3.4).
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -165,11 +166,18 @@ pub(crate) struct Activity(Arc<Mutex<Instant>>);
 
 impl Activity {
     /// Pings the peer whenever it is silent. Returns when it fails to answer.
+    ///
+    /// Poll it in the task that reads the connection. Each frame then puts off the timer, which wakes nobody while
+    /// frames arrive.
     pub(crate) async fn keep_alive(self, mut pings: PingPong) -> io::Error {
         loop {
-            let due = *self.0.lock() + PING_INTERVAL;
-            if Instant::now() < due {
-                sleep_until(due).await;
+            let last = *self.0.lock();
+            if last.elapsed() < PING_INTERVAL {
+                let has_frame = poll_fn(|_| match *self.0.lock() == last {
+                    true => Poll::Pending,
+                    false => Poll::Ready(()),
+                });
+                timeout_at(last + PING_INTERVAL, has_frame).await.ok();
                 continue;
             }
             match timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await {

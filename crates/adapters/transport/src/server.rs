@@ -8,7 +8,7 @@ use crate::directory::{Access, Directory};
 use crate::limits::{
     ACCEPT_BACKOFF, CONNECTION_WINDOW, CONNECTIONS_MAX, DECODED_BYTES_PER_BYTE,
     GUEST_REQUEST_BYTES_MAX, GUEST_RESPONSE_BYTES_MAX, GUEST_STREAMS_MAX, HEADER_BYTES_MAX,
-    MESSAGE_BYTES_MAX, PING_TIMEOUT, REQUEST_BYTES_MAX, RESET_STREAMS_MAX, SEGMENT_BYTES_MAX,
+    MESSAGE_BYTES_MAX, PREFACE_TIMEOUT, REQUEST_BYTES_MAX, RESET_STREAMS_MAX, SEGMENT_BYTES_MAX,
     SEND_BUFFER_BYTES, STREAM_BYTES, STREAM_WINDOW, STREAMS_MAX,
 };
 use crate::paced::{PREFACE, Paced};
@@ -172,7 +172,7 @@ impl Server {
             // Frames that are in flight when a tunnel ends must not close the connection.
             .max_local_error_reset_streams(None)
             .handshake(paced);
-        let connection = Box::pin(timeout(PING_TIMEOUT, handshake)).await?;
+        let connection = Box::pin(timeout(PREFACE_TIMEOUT, handshake)).await?;
         let mut connection = Box::new(connection.map_err(io::Error::other)?);
         let pings = connection.ping_pong().expect("taken only once");
         let client = Client { id, peer, meter };
