@@ -6,12 +6,17 @@ use peermon_platform::heap::HEAP;
 use peermon_runtime::Context;
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
 /// How long a pool counts as full after a refusal. This is less than the `for` of the default rule
 /// `monitoring-problem`, so that one refusal raises no alert.
 const FULL_FOR: Duration = Duration::from_mins(1);
+/// The least time between returns of free memory to the kernel.
+const TRIM_INTERVAL: Duration = Duration::from_secs(30);
+/// Less free memory than this is kept. Periodic work would fault it in again.
+const TRIM_BYTES_MIN: usize = 1 << 20;
 /// The holders of these pools report what they leave out, or return an error to whoever asked.
 const REPORTED_BY_HOLDERS: [Pool; 4] =
     [Pool::Series, Pool::Alerts, Pool::Requests, Pool::Responses];
@@ -71,22 +76,50 @@ fn is_caller(principal: &Principal) -> bool {
     principal.is_client() || matches!(principal, Principal::Peer(_))
 }
 
-/// Tells the ledger what the process uses besides its heap. Free memory is first returned to the kernel if that `is_due`, or if
-/// it could make the ledger refuse work.
-pub(crate) fn measure_process(ledger: &Ledger, is_due: bool) {
-    let process = ledger.process();
-    if is_due || process.used > process.limit / 2 {
-        peermon_platform::allocator::trim();
-    }
-    HEAP.set_resident(private_bytes().unwrap_or(0));
+/// Tells the ledger what the process uses besides its heap, and returns free memory to the kernel.
+pub(crate) struct ProcessMeter {
+    statm: Option<fs::File>,
+    trimmed: Instant,
+    /// The least that the process has used besides its heap since then.
+    overhead_min: usize,
 }
 
-/// Returns the resident memory that no file backs, which the kernel therefore cannot reclaim.
-fn private_bytes() -> Option<usize> {
-    let statm = fs::read_to_string("/proc/self/statm").ok()?;
-    let mut pages = statm.split(' ').skip(1).flat_map(str::parse::<usize>);
-    let [resident, shared] = [pages.next()?, pages.next()?];
-    Some(resident.saturating_sub(shared) * rustix::param::page_size())
+impl ProcessMeter {
+    pub(crate) fn new(now: Instant) -> Self {
+        ProcessMeter {
+            statm: None,
+            trimmed: now,
+            overhead_min: 0,
+        }
+    }
+
+    /// Measures the process. Free memory is returned if enough has gathered, or if it could make the ledger refuse work.
+    pub(crate) fn measure(&mut self, ledger: &Ledger, now: Instant) {
+        let process = ledger.process();
+        let overhead = process.used.saturating_sub(process.heap);
+        self.overhead_min = self.overhead_min.min(overhead);
+        let is_due = now.since(self.trimmed) >= TRIM_INTERVAL
+            && (overhead >= self.overhead_min + TRIM_BYTES_MIN || self.statm.is_none());
+        if is_due || process.used > process.limit / 2 {
+            peermon_platform::allocator::trim();
+            self.trimmed = now;
+            self.overhead_min = usize::MAX;
+        }
+        HEAP.set_resident(self.private_bytes().unwrap_or(0));
+    }
+
+    /// Returns the resident memory that no file backs, which the kernel therefore cannot reclaim.
+    fn private_bytes(&mut self) -> Option<usize> {
+        if self.statm.is_none() {
+            self.statm = fs::File::open("/proc/self/statm").ok();
+        }
+        let mut text = [0; 256];
+        let length = self.statm.as_ref()?.read_at(&mut text, 0).ok()?;
+        let fields = str::from_utf8(&text[..length]).ok()?.split(' ');
+        let mut pages = fields.skip(1).flat_map(str::parse::<usize>);
+        let [resident, shared] = [pages.next()?, pages.next()?];
+        Some(resident.saturating_sub(shared) * rustix::param::page_size())
+    }
 }
 
 /// Returns a ledger whose total suits this process.

@@ -36,8 +36,6 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// rounds to publish again or to hand over, or else all their series would end for a moment.
 const PAUSE_MIN: Duration = Duration::from_secs(3);
 const ROUNDS_BEFORE_EXPIRY: u64 = 10;
-/// The time between returns of free memory to the kernel.
-const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The runtime's thread. Dropping it cancels all tasks and closes their sockets.
 #[derive(Debug)]
@@ -200,7 +198,7 @@ fn wire(
 
 async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_process: bool) {
     let mut ticker = cx.rounds.ticker(MAINTENANCE_INTERVAL);
-    let mut trimmed = clock::now();
+    let mut process = crate::process::memory::ProcessMeter::new(clock::now());
     let mut full_pools = crate::process::memory::FullPools::default();
     let mut vitals = cx.memory.reservation(Pool::Vitals, Principal::Daemon);
     let mut rounds_awake = ROUNDS_BEFORE_EXPIRY;
@@ -208,11 +206,7 @@ async fn maintain(cx: Context, shared: Arc<Shared>, transport: Transport, owns_p
         shared.features.has_run.store(true, Ordering::Relaxed);
         if owns_process {
             peermon_platform::allocator::handle_tick();
-            let is_due = clock::now().since(trimmed) >= TRIM_INTERVAL;
-            crate::process::memory::measure_process(&cx.memory, is_due);
-            if is_due {
-                trimmed = clock::now();
-            }
+            process.measure(&cx.memory, clock::now());
         }
         panics::report(&cx);
         if rounds_awake >= ROUNDS_BEFORE_EXPIRY {
