@@ -2,10 +2,12 @@
 //!
 //! Tasks run in order on one thread of a [`Pool`]. If a task times out, the remaining tasks move
 //! to another thread. When the hung task finishes, [`TimeoutExecutor::take_recovered`] returns
-//! its state.
+//! its state. A caller that can be replaced if it hangs may instead run the tasks itself, which saves
+//! the hand-overs; see [`TimeoutExecutor::stage`].
 //!
 //! The state of a task always has exactly one owner: the caller, the queue or a worker.
 
+use crate::source::Work;
 use peermon_host::pool::Pool;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -70,6 +72,15 @@ struct Stuck<K, S, R> {
     key: K,
     since: Instant,
     batch: Arc<Batch<K, S, R>>,
+    /// Whether the thread is one of the pool's.
+    is_in_pool: bool,
+}
+
+/// Tasks that any thread may have started. Pass them to [`TimeoutExecutor::finish`].
+pub(crate) struct Staged<K, S, A, R> {
+    batch: Arc<Batch<K, S, R>>,
+    context: A,
+    deadline: Instant,
 }
 
 struct Batch<K, S, R> {
@@ -103,9 +114,33 @@ where
 
     /// Runs the tasks in order and returns their outcomes. Blocks for at most `timeouts.total`.
     pub(crate) fn run(&mut self, tasks: Vec<(K, S)>, context: &A) -> Vec<(K, Outcome<S, R>)> {
-        let deadline = Instant::now() + self.timeouts.total;
-        let mut outcomes = Vec::with_capacity(tasks.len());
-        let mut remaining = VecDeque::from(tasks);
+        self.finish(self.stage(tasks, context.clone()))
+    }
+
+    /// Starts the total timeout of `tasks`, but does not run them.
+    pub(crate) fn stage(&self, tasks: Vec<(K, S)>, context: A) -> Staged<K, S, A, R> {
+        Staged {
+            batch: Batch::new(tasks.into()),
+            context,
+            deadline: Instant::now() + self.timeouts.total,
+        }
+    }
+
+    /// Returns the work of running `staged`, unless too many threads are stuck.
+    pub(crate) fn work(&self, staged: &Staged<K, S, A, R>) -> Option<Work> {
+        let has_room = self.stuck.len() < self.timeouts.stuck_max;
+        has_room.then(|| self.job(&staged.batch, &staged.context))
+    }
+
+    /// Waits for the thread that runs `staged`, if any, and gives what remains to the pool. Returns all outcomes.
+    pub(crate) fn finish(&mut self, staged: Staged<K, S, A, R>) -> Vec<(K, Outcome<S, R>)> {
+        let Staged {
+            batch,
+            context,
+            deadline,
+        } = staged;
+        let mut outcomes = Vec::new();
+        let mut remaining = self.wait(&batch, false, deadline, &mut outcomes);
 
         while !remaining.is_empty() {
             if Instant::now() >= deadline {
@@ -116,40 +151,33 @@ where
                 skip_all(&mut outcomes, remaining, &reason);
                 break;
             }
-            remaining = self.run_batch(remaining, context, deadline, &mut outcomes);
+            let batch = Batch::new(remaining);
+            self.pool.submit(self.job(&batch, &context));
+            remaining = self.wait(&batch, true, deadline, &mut outcomes);
         }
 
         outcomes
     }
 
-    /// Submits `tasks` to a worker and waits until they finish or one times out. Returns the tasks
-    /// that were not started.
-    fn run_batch(
-        &mut self,
+    fn job(&self, batch: &Arc<Batch<K, S, R>>, context: &A) -> Work {
+        let (batch, work, context) = (Arc::clone(batch), self.work, context.clone());
+        Box::new(move || run_tasks(&batch, |state| work(state, &context)))
+    }
 
-        tasks: VecDeque<(K, S)>,
-        context: &A,
+    /// Waits until the tasks of `batch` finish or one times out. Returns those that were not started.
+    ///
+    /// Only the pool is given time to start the first one.
+    fn wait(
+        &mut self,
+        batch: &Arc<Batch<K, S, R>>,
+        is_in_pool: bool,
         deadline: Instant,
         outcomes: &mut Vec<(K, Outcome<S, R>)>,
     ) -> VecDeque<(K, S)> {
-        let batch = Arc::new(Batch {
-            state: Mutex::new(WorkQueue {
-                queue: tasks,
-                running: None,
-                done: Vec::new(),
-            }),
-            work_done: Condvar::new(),
-        });
-        let shared = Arc::clone(&batch);
-        let work = self.work;
-        let context = context.clone();
-        self.pool
-            .submit(move || run_tasks(&shared, |state| work(state, &context)));
-
         let mut guard = batch.lock();
         let started = Instant::now();
         let timed_out = loop {
-            if guard.queue.is_empty() && guard.running.is_none() {
+            if guard.running.is_none() && (guard.queue.is_empty() || !is_in_pool) {
                 break None;
             }
             let now = Instant::now();
@@ -172,7 +200,8 @@ where
             self.stuck.push(Stuck {
                 key,
                 since,
-                batch: Arc::clone(&batch),
+                batch: Arc::clone(batch),
+                is_in_pool,
             });
         }
         remaining
@@ -212,13 +241,25 @@ where
         if self.stuck.len() >= self.timeouts.stuck_max {
             return Err(NotRun::TooManyStuck);
         }
+        let stuck = self.stuck.iter().filter(|stuck| stuck.is_in_pool);
         self.pool
-            .grow_to(self.stuck.len() + 1)
+            .grow_to(stuck.count() + 1)
             .map_err(|e| NotRun::SpawnFailed(e.to_string()))
     }
 }
 
 impl<K, S, R> Batch<K, S, R> {
+    fn new(tasks: VecDeque<(K, S)>) -> Arc<Self> {
+        Arc::new(Batch {
+            state: Mutex::new(WorkQueue {
+                done: Vec::with_capacity(tasks.len()),
+                queue: tasks,
+                running: None,
+            }),
+            work_done: Condvar::new(),
+        })
+    }
+
     fn lock(&self) -> MutexGuard<'_, WorkQueue<K, S, R>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -351,12 +392,43 @@ mod tests {
     }
 
     #[test]
+    fn staged_tasks_run_once_whoever_starts_them() {
+        let mut executor = test_executor(4);
+        for is_run_first in [true, false] {
+            let staged = executor.stage(vec![("a", Task::Quick), ("b", Task::Quick)], 1);
+            let mut work = executor.work(&staged);
+            if let Some(work) = work.take_if(|_| is_run_first) {
+                work();
+            }
+            assert_eq!(summarise(&executor.finish(staged)), ["a 2", "b 2"]);
+            work.into_iter().for_each(|late| late());
+        }
+    }
+
+    #[test]
+    fn pool_takes_over_from_a_caller_that_hangs() {
+        let mut executor = test_executor(2);
+        let (open, blocked) = gate();
+        let staged = executor.stage(vec![("stuck", blocked), ("b", Task::Quick)], 1);
+        let caller = std::thread::spawn(executor.work(&staged).expect("nothing is stuck"));
+        while staged.batch.lock().running.is_none() {
+            std::thread::yield_now();
+        }
+        assert_eq!(summarise(&executor.finish(staged)), ["stuck hung", "b 2"]);
+
+        drop(open);
+        caller.join().expect("the caller returns");
+        assert_eq!(wait_for_recovery(&mut executor), ["stuck"]);
+    }
+
+    #[test]
     fn stuck_threads_are_bounded() {
         let mut executor = test_executor(2);
         let (open1, w1) = gate();
         let (_open2, w2) = gate();
         let outcomes = executor.run(vec![("1", w1), ("2", w2), ("3", Task::Quick)], &0);
         assert_eq!(summarise(&outcomes), ["1 hung", "2 hung", "3 TooManyStuck"]);
+        assert!(executor.work(&executor.stage(Vec::new(), 0)).is_none());
 
         drop(open1);
         assert_eq!(wait_for_recovery(&mut executor), ["1"]);

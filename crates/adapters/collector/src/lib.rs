@@ -67,5 +67,5 @@ pub use run_metrics::OMITTED;
 pub use runner::Runner;
 pub use sampler::Sampler;
 pub use schedule::{Demand, idle_intervals, interval_max};
-pub use source::Source;
+pub use source::{Source, Work};
 pub use user_names::keep_user_names_in;

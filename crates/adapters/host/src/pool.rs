@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 /// Queueing delay after which [`Pool::grow_if_stalled`] starts another thread.
-const QUEUE_DELAY_MAX: Duration = Duration::from_millis(50);
+pub const QUEUE_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// A job queue and the threads that serve it.
 pub struct Pool {
@@ -48,10 +48,17 @@ impl Pool {
 
     /// Queues a job, which must not panic. Does not start a thread.
     pub fn submit(&self, job: impl FnOnce() + Send + 'static) {
-        self.shared.lock().queue.push_back(Job {
+        self.submit_all([job]);
+    }
+
+    /// Like [`Pool::submit`], with one wake-up for all `jobs`.
+    pub fn submit_all(&self, jobs: impl IntoIterator<Item: FnOnce() + Send + 'static>) {
+        let queued_at = Instant::now();
+        let jobs = jobs.into_iter().map(|job| Job {
             run: Box::new(job),
-            queued_at: Instant::now(),
+            queued_at,
         });
+        self.shared.lock().queue.extend(jobs);
         self.shared.job_ready.notify_one();
     }
 
@@ -61,11 +68,9 @@ impl Pool {
     ///
     /// Fails if a thread cannot be started.
     pub fn grow_to(&self, threads: usize) -> io::Result<()> {
-        let mut state = self.shared.lock();
-        while state.threads < threads {
-            self.spawn(&mut state)?;
-        }
-        Ok(())
+        let state = self.shared.lock();
+        let count = threads.saturating_sub(state.threads);
+        self.spawn(state, count)
     }
 
     /// Doubles the threads, up to `threads_max`, if the queue is not being served. A job behind
@@ -73,26 +78,30 @@ impl Pool {
     ///
     /// Returns the time until the next check, or `None` if the queue is empty.
     pub fn grow_if_stalled(&self, now: Instant, threads_max: usize) -> Option<Duration> {
-        let mut state = self.shared.lock();
+        let state = self.shared.lock();
         let waited = now.saturating_duration_since(state.queue.front()?.queued_at);
         let stalled = state.threads == 0 || (waited >= QUEUE_DELAY_MAX && !state.has_idle_thread);
         if stalled {
             let room = threads_max.saturating_sub(state.threads);
-            for _ in 0..state.threads.clamp(1, state.queue.len()).min(room) {
-                // If spawning fails, the jobs stay queued until the next check.
-                self.spawn(&mut state).ok();
-            }
+            let count = state.threads.clamp(1, state.queue.len()).min(room);
+            // If spawning fails, the jobs stay queued until the next check.
+            self.spawn(state, count).ok();
         }
         Some(QUEUE_DELAY_MAX)
     }
 
-    fn spawn(&self, state: &mut State) -> io::Result<()> {
-        let shared = Arc::clone(&self.shared);
-        thread::Builder::new()
-            .name(self.name.into())
-            .stack_size(THREAD_STACK_BYTES)
-            .spawn(move || shared.serve())?;
-        state.threads += 1;
+    /// Starts `count` threads. It releases the lock first, so that submitting a job never waits for that.
+    fn spawn(&self, mut state: MutexGuard<'_, State>, count: usize) -> io::Result<()> {
+        state.threads += count;
+        drop(state);
+        for started in 0..count {
+            let shared = Arc::clone(&self.shared);
+            thread::Builder::new()
+                .name(self.name.into())
+                .stack_size(THREAD_STACK_BYTES)
+                .spawn(move || shared.serve())
+                .inspect_err(|_| self.shared.lock().threads -= count - started)?;
+        }
         Ok(())
     }
 }

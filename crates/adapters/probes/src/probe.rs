@@ -50,7 +50,7 @@ pub(crate) struct TargetSpec {
     /// service at all. See [`crate::expected`].
     pub(crate) optional: bool,
     /// Constructs the probe for a newly discovered target.
-    pub(crate) make: Box<dyn Fn() -> Box<dyn Probe>>,
+    pub(crate) make: Box<dyn Fn() -> Box<dyn Probe> + Send>,
 }
 
 /// An active check of one target.

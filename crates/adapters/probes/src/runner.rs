@@ -1,16 +1,18 @@
 //! Discovers probe targets, and runs them on worker threads when the node asks.
+//!
+//! The caller gives runs directly to the workers, and takes their reports. The runner thread wakes only to discover
+//! targets, and to add workers if runs are stuck.
 
 use crate::kinds::KINDS;
 use crate::probe::{Kind, Probe, ProbeContext, TargetSpec};
-use peermon_health::{ProbeId, ProbeOutcome, ProbeTarget, ProbeTiming};
+use peermon_health::{DEPTH, ProbeId, ProbeOutcome, ProbeTarget, ProbeTiming};
 use peermon_host::limits::THREAD_STACK_BYTES;
-use peermon_host::pool::Pool;
-use peermon_model::Severity;
+use peermon_host::pool::{Pool, QUEUE_DELAY_MAX};
+use peermon_model::{Outcome, Severity};
+use peermon_platform::Alarm;
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,56 +25,35 @@ const RUNS_PER_SERVER_MAX: usize = 4;
 const PROBE_TARGETS_MAX: usize = 128;
 /// Interval between discoveries of targets, since mounts and name servers can change.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest time for which a report waits for those of the other runs, so that they wake the
-/// runner and the receiver only once.
-const REPORT_DELAY_MAX: Duration = Duration::from_millis(20);
-
-/// Callback that receives reports. It returns `false` to stop the runner.
-type ReportFn = Box<dyn Fn(Vec<Report>) -> bool + Send>;
 
 /// An event from [`Probes`].
 #[derive(Debug)]
 pub enum Report {
     /// The list of targets has changed. An ID is never reused for another target.
     Targets(Vec<ProbeTarget>),
-    /// A run has finished, with this result and duration. `None` means it was inconclusive.
-    Done(ProbeId, Option<ProbeOutcome>, Duration),
+    /// A run has finished.
+    Done {
+        /// The target.
+        id: ProbeId,
+        /// `None` if the run was inconclusive.
+        result: Option<ProbeOutcome>,
+        /// The duration of the run.
+        elapsed: Duration,
+        /// When it finished.
+        ended: Instant,
+    },
 }
 
-/// A message to the runner thread.
-enum Message {
-    Run(Vec<ProbeId>),
-    /// [`Runs::finished`] has new entries.
-    Finished,
-    Context(ProbeContext),
-    Shutdown,
-}
-
-/// A probe with the report of its run. A probe that panicked is not returned.
-type FinishedRun = (ProbeId, Option<Box<dyn Probe>>, Report);
-
-/// The runs that the runner has given to the workers.
-#[derive(Default)]
-struct Runs {
-    unfinished: usize,
-    finished: Vec<FinishedRun>,
-    /// When the runner will take `finished` by itself. Only the last run has to wake it before that.
-    collect_at: Option<Instant>,
-}
-
-/// Handle to the probe runner thread.
+/// Handle to the probes. No method waits for a probe.
 ///
 /// Dropping it stops the runner. Blocked workers exit when their probe returns.
-#[derive(Debug)]
-pub struct Probes {
-    sender: Sender<Message>,
-    omitted: Arc<AtomicUsize>,
-}
+pub struct Probes(Arc<Runner>);
 
 impl Probes {
     /// Starts discovering the targets of all probes that are not named in `disabled`.
     ///
-    /// `report` is called on the runner thread, and returns `false` to stop probing.
+    /// Another thread calls `notify` when [`Probes::take_reports`] has news. That a healthy target is still healthy is
+    /// no news, so the caller must also take the reports more often than it runs a target.
     ///
     /// # Errors
     ///
@@ -80,69 +61,109 @@ impl Probes {
     pub fn start(
         disabled: &[String],
         context: ProbeContext,
-        report: impl Fn(Vec<Report>) -> bool + Send + 'static,
+        notify: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let kinds = KINDS
             .iter()
             .filter(|k| !disabled.iter().any(|w| w == k.name))
             .collect();
-        Self::start_kinds(kinds, context, Box::new(report))
+        Self::start_kinds(kinds, context, Box::new(notify))
     }
 
     fn start_kinds(
         kinds: Vec<&'static Kind>,
         context: ProbeContext,
-        report: ReportFn,
+        notify: Box<dyn Fn() + Send + Sync>,
     ) -> io::Result<Self> {
-        let (sender, receiver) = channel();
-        let results = sender.clone();
-        let omitted = Arc::new(AtomicUsize::new(0));
-        let runner_omitted = Arc::clone(&omitted);
-        let work = move || {
-            let runner = Runner {
-                kinds,
-                context: Arc::new(context),
-                targets: Vec::new(),
-                waiting: VecDeque::new(),
-                omitted: runner_omitted,
-                next_id: 0,
-                pool: Pool::new("probe"),
-                runs: Arc::default(),
-                results,
-                report,
-            };
-            runner.serve(&receiver);
+        let state = State {
+            context: Arc::new(context),
+            targets: Vec::new(),
+            waiting: VecDeque::new(),
+            unfinished: 0,
+            reports: Vec::new(),
+            omitted: 0,
+            next_id: 0,
+            next_discovery: Instant::now(),
+            stall_check: None,
+            is_stopped: false,
         };
+        let runner = Arc::new(Runner {
+            state: Mutex::new(state),
+            pool: Pool::new("probe"),
+            alarm: Alarm::new()?,
+            notify,
+        });
+        let probes = Probes(Arc::clone(&runner));
         std::thread::Builder::new()
             .name("probes".into())
             .stack_size(THREAD_STACK_BYTES)
-            .spawn(work)?;
-        Ok(Probes { sender, omitted })
+            .spawn(move || runner.serve(&kinds))?;
+        Ok(probes)
     }
 
     /// Returns the number of targets that are not probed because their probe has too many.
     pub fn omitted(&self) -> usize {
-        self.omitted.load(Ordering::Relaxed)
+        self.0.lock().omitted
     }
 
     /// Starts a run of each target, unless it no longer exists or is still running.
-    pub fn run(&self, ids: Vec<ProbeId>) {
-        if !ids.is_empty() {
-            self.sender.send(Message::Run(ids)).ok();
+    pub fn run(&self, ids: &[ProbeId]) {
+        if ids.is_empty() {
+            return;
         }
+        let now = Instant::now();
+        let mut state = self.0.lock();
+        state.waiting.extend(ids.iter().map(|id| (*id, now)));
+        self.0.start_waiting(state);
+    }
+
+    /// Returns the reports since the previous call, oldest first.
+    pub fn take_reports(&self) -> Vec<Report> {
+        std::mem::take(&mut self.0.lock().reports)
     }
 
     /// Replaces the context for subsequent runs.
     pub fn set_context(&self, context: ProbeContext) {
-        // Sending fails only if the runner has already stopped.
-        self.sender.send(Message::Context(context)).ok();
+        let mut state = self.0.lock();
+        if context.peers.is_empty() != state.context.peers.is_empty() {
+            state.next_discovery = Instant::now();
+            self.0.set_alarm(&state);
+        }
+        state.context = Arc::new(context);
     }
 }
 
 impl Drop for Probes {
     fn drop(&mut self) {
-        self.sender.send(Message::Shutdown).ok();
+        let mut state = self.0.lock();
+        state.is_stopped = true;
+        self.0.set_alarm(&state);
     }
+}
+
+struct Runner {
+    /// Nothing that can block is done under this lock.
+    state: Mutex<State>,
+    pool: Pool,
+    /// Wakes the runner thread.
+    alarm: Alarm,
+    notify: Box<dyn Fn() + Send + Sync>,
+}
+
+struct State {
+    context: Arc<ProbeContext>,
+    targets: Vec<Target>,
+    /// The runs that wait for their server, oldest first, with the times of their requests.
+    waiting: VecDeque<(ProbeId, Instant)>,
+    /// The number of runs that the workers have.
+    unfinished: usize,
+    reports: Vec<Report>,
+    omitted: usize,
+    next_id: u64,
+    next_discovery: Instant,
+    /// When to see whether the runs need more workers.
+    stall_check: Option<Instant>,
+    is_stopped: bool,
 }
 
 /// One probe target.
@@ -150,129 +171,187 @@ struct Target {
     description: ProbeTarget,
     server: Option<String>,
     /// `None` while a run is in progress.
-    probe: Option<Box<dyn Probe>>,
-    make: Box<dyn Fn() -> Box<dyn Probe>>,
+    check: Option<Check>,
+    /// How many of the next runs are news even if they succeed: the first, and those that follow a problem.
+    newsworthy_runs: u32,
 }
 
-struct Runner {
-    kinds: Vec<&'static Kind>,
+/// The part of a target that moves to a worker for each run.
+struct Check {
+    /// `None` before the first run and after a panic.
+    probe: Option<Box<dyn Probe>>,
+    make: Box<dyn Fn() -> Box<dyn Probe> + Send>,
+}
+
+/// A run for a worker.
+struct Run {
+    id: ProbeId,
+    requested: Instant,
+    check: Check,
     context: Arc<ProbeContext>,
-    targets: Vec<Target>,
-    /// The runs that wait for their server, oldest first.
-    waiting: VecDeque<ProbeId>,
-    omitted: Arc<AtomicUsize>,
-    next_id: u64,
-    pool: Pool,
-    runs: Arc<Mutex<Runs>>,
-    results: Sender<Message>,
-    report: ReportFn,
 }
 
 impl Runner {
-    fn serve(mut self, messages: &Receiver<Message>) {
-        let mut next_discovery = Instant::now();
+    fn serve(self: Arc<Self>, kinds: &[&'static Kind]) {
+        // If this fails, the stall checks try again.
+        self.pool.grow_to(1).ok();
         loop {
             let now = Instant::now();
-            if next_discovery <= now {
-                next_discovery = now + DISCOVERY_INTERVAL;
-                if let Some(targets) = self.discover()
-                    && !(self.report)(vec![Report::Targets(targets)])
-                {
-                    return;
-                }
+            let mut state = self.lock();
+            if state.is_stopped {
+                let targets = std::mem::take(&mut state.targets);
+                drop(state);
+                return drop(targets);
             }
+            let checks_stall = state.stall_check.take_if(|due| *due <= now).is_some();
+            let context = (state.next_discovery <= now).then(|| {
+                state.next_discovery = now + DISCOVERY_INTERVAL;
+                Arc::clone(&state.context)
+            });
+            drop(state);
 
-            let reports = self.collect(now);
-            if !reports.is_empty() && !(self.report)(reports) {
-                return;
+            if checks_stall && let Some(delay) = self.pool.grow_if_stalled(now, THREADS_MAX) {
+                self.lock().stall_check = Some(now + delay);
             }
-
-            let stall_check = self.pool.grow_if_stalled(now, THREADS_MAX);
-            let due = lock(&self.runs).collect_at.unwrap_or(next_discovery);
-            let wait = stall_check.unwrap_or(Duration::MAX).min(due - now);
-            match messages.recv_timeout(wait) {
-                Ok(Message::Run(ids)) => {
-                    let due = Instant::now() + REPORT_DELAY_MAX;
-                    lock(&self.runs).collect_at.get_or_insert(due);
-                    for id in ids {
-                        self.start_run(id);
-                    }
-                }
-                Ok(Message::Context(context)) => {
-                    if context.peers.is_empty() != self.context.peers.is_empty() {
-                        next_discovery = now;
-                    }
-                    self.context = Arc::new(context);
-                }
-                Ok(Message::Shutdown) | Err(RecvTimeoutError::Disconnected) => return,
-                Ok(Message::Finished) | Err(RecvTimeoutError::Timeout) => {}
+            if let Some(context) = context {
+                self.discover(kinds, &context);
             }
+            self.set_alarm(&self.lock());
+            self.alarm.wait();
         }
     }
 
-    /// Takes back the probes that have finished, and returns their reports, unless those should
-    /// wait for others.
-    fn collect(&mut self, now: Instant) -> Vec<Report> {
-        let mut runs = lock(&self.runs);
-        // A run that waits for its server can start only when another is taken back.
-        let may_wait = runs.unfinished > 0 && self.waiting.is_empty();
-        runs.collect_at = runs.collect_at.filter(|due| may_wait && now < *due);
-        if runs.collect_at.is_some() {
-            return Vec::new();
-        }
-        let finished = std::mem::take(&mut runs.finished);
-        drop(runs);
-
-        let mut reports = Vec::new();
-        for (id, probe, report) in finished {
-            if let Some(target) = self.target(id) {
-                target.probe = Some(probe.unwrap_or_else(&target.make));
-            }
-            reports.push(report);
-        }
-        self.start_waiting();
-        reports
-    }
-
-    /// Updates the list of targets, and returns it if it has changed.
-    fn discover(&mut self) -> Option<Vec<ProbeTarget>> {
-        let before = self.descriptions();
-        let mut old = std::mem::take(&mut self.targets);
+    /// Updates the list of targets, and reports it if it has changed.
+    fn discover(self: &Arc<Self>, kinds: &[&'static Kind], context: &ProbeContext) {
+        let mut found = Vec::new();
         let mut omitted = 0;
-        for kind in &self.kinds {
-            let specs = catch_unwind(AssertUnwindSafe(|| (kind.discover)(&self.context)));
+        for kind in kinds {
+            let specs = catch_unwind(AssertUnwindSafe(|| (kind.discover)(context)));
             let specs = specs.unwrap_or_default();
             omitted += specs.len().saturating_sub(PROBE_TARGETS_MAX);
-            for spec in specs.into_iter().take(PROBE_TARGETS_MAX) {
-                // The message includes details such as the SSH port, so it is part of the identity.
-                let same = |Target { description: t, .. }: &Target| {
-                    (t.probe, &t.instance, &t.timeout_message, t.severity)
-                        == (
-                            kind.name,
-                            &spec.instance,
-                            &spec.timeout_message,
-                            spec.severity,
-                        )
-                };
-                let (id, probe) = if let Some(index) = old.iter().position(same) {
-                    let target = old.swap_remove(index);
-                    (target.description.id, target.probe)
-                } else {
-                    self.next_id += 1;
-                    (ProbeId(self.next_id), Some((spec.make)()))
-                };
-                let description = describe(id, kind, &spec);
-                self.targets.push(Target {
-                    description,
-                    server: spec.server,
-                    probe,
-                    make: spec.make,
-                });
-            }
+            let specs = specs.into_iter().take(PROBE_TARGETS_MAX);
+            found.extend(specs.map(|spec| (*kind, spec)));
         }
-        self.start_waiting();
-        self.omitted.store(omitted, Ordering::Relaxed);
-        Some(self.descriptions()).filter(|after| *after != before)
+
+        let mut state = self.lock();
+        let before = state.descriptions();
+        let removed = state.replace_targets(found);
+        state.omitted = omitted;
+        let after = state.descriptions();
+        let has_changed = after != before;
+        if has_changed {
+            state.reports.push(Report::Targets(after));
+        }
+        self.start_waiting(state);
+        if has_changed {
+            (self.notify)();
+        }
+        drop(removed);
+    }
+
+    /// Gives the workers the runs that need not wait for their server.
+    fn start_waiting(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        let runs = state.take_startable();
+        if runs.is_empty() {
+            if state.unfinished == 0 && state.stall_check.take().is_some() {
+                self.set_alarm(&state);
+            }
+            return;
+        }
+        drop(state);
+
+        self.pool.submit_all(runs.into_iter().map(|mut run| {
+            let runner = Arc::downgrade(self);
+            move || {
+                let started = Instant::now();
+                let result = run.check.run(&run.context);
+                if let Some(runner) = runner.upgrade() {
+                    runner.finish(run, result, started);
+                }
+            }
+        }));
+
+        // The check must not precede the jobs, or it would find nothing to wait for.
+        let mut state = self.lock();
+        if state.unfinished > 0 && state.stall_check.is_none() {
+            state.stall_check = Some(Instant::now() + QUEUE_DELAY_MAX);
+            self.set_alarm(&state);
+        }
+    }
+
+    /// Takes back the probe of a run, and queues its report.
+    fn finish(self: &Arc<Self>, run: Run, result: Option<ProbeOutcome>, started: Instant) {
+        let ended = Instant::now();
+        let mut state = self.lock();
+        state.unfinished -= 1;
+
+        let mut is_news = false;
+        if let Some(target) = state.target(run.id) {
+            target.check = Some(run.check);
+            is_news = target.record(result.as_ref(), ended - run.requested);
+        }
+        state.reports.push(Report::Done {
+            id: run.id,
+            result,
+            elapsed: ended - started,
+            ended,
+        });
+        self.start_waiting(state);
+        if is_news {
+            (self.notify)();
+        }
+    }
+
+    fn set_alarm(&self, state: &State) {
+        let now = Instant::now();
+        let due = [state.stall_check, state.is_stopped.then_some(now)];
+        let due = due.into_iter().flatten();
+        let due = due.fold(state.next_discovery, Instant::min);
+        self.alarm.set(due.saturating_duration_since(now));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Keeps the IDs and probes of the targets that remain, and returns the others.
+    fn replace_targets(&mut self, found: Vec<(&Kind, TargetSpec)>) -> Vec<Target> {
+        let mut old = std::mem::take(&mut self.targets);
+        for (kind, spec) in found {
+            // The message includes details such as the SSH port, so it is part of the identity.
+            let same = |Target { description: t, .. }: &Target| {
+                (t.probe, &t.instance, &t.timeout_message, t.severity)
+                    == (
+                        kind.name,
+                        &spec.instance,
+                        &spec.timeout_message,
+                        spec.severity,
+                    )
+            };
+            let target = if let Some(index) = old.iter().position(same) {
+                let target = old.swap_remove(index);
+                Target {
+                    description: describe(target.description.id, kind, &spec),
+                    server: spec.server,
+                    ..target
+                }
+            } else {
+                self.next_id += 1;
+                Target {
+                    description: describe(ProbeId(self.next_id), kind, &spec),
+                    server: spec.server,
+                    check: Some(Check {
+                        probe: None,
+                        make: spec.make,
+                    }),
+                    newsworthy_runs: 1,
+                }
+            };
+            self.targets.push(target);
+        }
+        old
     }
 
     fn descriptions(&self) -> Vec<ProbeTarget> {
@@ -283,60 +362,62 @@ impl Runner {
         self.targets.iter_mut().find(|t| t.description.id == id)
     }
 
-    fn start_waiting(&mut self) {
-        for id in std::mem::take(&mut self.waiting) {
-            self.start_run(id);
+    /// Takes the waiting runs whose server has room. Those of targets that are gone or still running are dropped.
+    fn take_startable(&mut self) -> Vec<Run> {
+        let mut runs = Vec::new();
+        for (id, requested) in std::mem::take(&mut self.waiting) {
+            if self.is_server_busy(id) {
+                self.waiting.push_back((id, requested));
+            } else if let Some(check) = self.target(id).and_then(|target| target.check.take()) {
+                runs.push(Run {
+                    id,
+                    requested,
+                    check,
+                    context: Arc::clone(&self.context),
+                });
+            }
         }
+        self.unfinished += runs.len();
+        runs
     }
 
     fn is_server_busy(&self, id: ProbeId) -> bool {
         let target = self.targets.iter().find(|t| t.description.id == id);
-        let Some(target) = target.filter(|t| t.server.is_some() && t.probe.is_some()) else {
+        let Some(target) = target.filter(|t| t.server.is_some() && t.check.is_some()) else {
             return false;
         };
-        let is_running = |other: &&Target| other.probe.is_none() && other.server == target.server;
+        let is_running = |other: &&Target| other.check.is_none() && other.server == target.server;
         self.targets.iter().filter(is_running).count() >= RUNS_PER_SERVER_MAX
-    }
-
-    fn start_run(&mut self, id: ProbeId) {
-        if self.is_server_busy(id) {
-            return self.waiting.push_back(id);
-        }
-        let Some(mut probe) = self.target(id).and_then(|target| target.probe.take()) else {
-            return;
-        };
-        let context = Arc::clone(&self.context);
-        let results = self.results.clone();
-        let runs = Arc::clone(&self.runs);
-        lock(&runs).unfinished += 1;
-        self.pool.submit(move || {
-            let started = Instant::now();
-            let result = catch_unwind(AssertUnwindSafe(|| probe.run(&context)));
-            let probe = result.is_ok().then_some(probe);
-            // A bug must neither look healthy nor exclude the node from placement.
-            let result = result.unwrap_or_else(|_| {
-                ProbeOutcome::failed(
-                    Severity::Degraded,
-                    "the probe panicked; see the daemon's log",
-                )
-            });
-            let report = Report::Done(id, result, started.elapsed());
-
-            let mut runs = lock(&runs);
-            runs.unfinished -= 1;
-            runs.finished.push((id, probe, report));
-            let wakes_runner = runs.unfinished == 0 || runs.collect_at.is_none();
-            drop(runs);
-            if wakes_runner {
-                // The runner may have stopped in the meantime.
-                results.send(Message::Finished).ok();
-            }
-        });
     }
 }
 
-fn lock(runs: &Mutex<Runs>) -> MutexGuard<'_, Runs> {
-    runs.lock().unwrap_or_else(PoisonError::into_inner)
+impl Target {
+    /// Returns whether a run is news, given its result and the time since its request.
+    fn record(&mut self, result: Option<&ProbeOutcome>, waited: Duration) -> bool {
+        // The node's timer began a little earlier, and may have reported the run as late.
+        let is_slow = waited >= self.description.timing.late_after / 2;
+        if is_slow || result.is_some_and(|result| result.outcome != Outcome::Good) {
+            self.newsworthy_runs = DEPTH;
+            return true;
+        }
+        let is_news = self.newsworthy_runs > 0;
+        self.newsworthy_runs -= u32::from(is_news);
+        is_news
+    }
+}
+
+impl Check {
+    fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
+        let run = || self.probe.get_or_insert_with(&self.make).run(context);
+        // A bug must neither look healthy nor exclude the node from placement.
+        catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
+            self.probe = None;
+            ProbeOutcome::failed(
+                Severity::Degraded,
+                "the probe panicked; see the daemon's log",
+            )
+        })
+    }
 }
 
 fn describe(id: ProbeId, kind: &Kind, spec: &TargetSpec) -> ProbeTarget {
@@ -358,6 +439,8 @@ fn describe(id: ProbeId, kind: &Kind, spec: &TargetSpec) -> ProbeTarget {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::mpsc::{Receiver, channel};
 
     static KIND: Kind = Kind {
         name: "test",
@@ -403,29 +486,81 @@ mod tests {
         }
     }
 
-    fn report_channel() -> (ReportFn, Receiver<Report>) {
-        let (sender, receiver) = channel();
-        let send = move |reports: Vec<Report>| reports.into_iter().all(|r| sender.send(r).is_ok());
-        (Box::new(send), receiver)
+    /// Probes whose reports are taken one at a time.
+    struct Watched {
+        probes: Probes,
+        reports: VecDeque<Report>,
+        news: Receiver<()>,
     }
 
-    fn start() -> (Probes, Receiver<Report>) {
-        let (report, reports) = report_channel();
-        let probes = Probes::start_kinds(vec![&KIND], context(1), report);
-        (probes.expect("a thread"), reports)
-    }
+    impl Watched {
+        fn start(kinds: Vec<&'static Kind>) -> Watched {
+            let (sender, news) = channel();
+            let notify = Box::new(move || sender.send(()).unwrap_or_default());
+            Watched {
+                probes: Probes::start_kinds(kinds, context(1), notify).expect("a thread"),
+                reports: VecDeque::new(),
+                news,
+            }
+        }
 
-    fn next_targets(reports: &Receiver<Report>) -> (ProbeId, ProbeId) {
-        match reports.recv().expect("the runner is running") {
-            Report::Targets(targets) => (targets[0].id, targets[1].id),
-            other => panic!("expected targets, not {other:?}"),
+        /// Waits for a report that is news.
+        fn next(&mut self) -> Report {
+            loop {
+                if let Some(report) = self.reports.pop_front() {
+                    return report;
+                }
+                self.news.recv().expect("the runner is running");
+                self.reports.extend(self.probes.take_reports());
+            }
+        }
+
+        fn next_targets(&mut self) -> Vec<ProbeTarget> {
+            match self.next() {
+                Report::Targets(targets) => targets,
+                other => panic!("expected targets, not {other:?}"),
+            }
+        }
+
+        fn next_ids(&mut self) -> (ProbeId, ProbeId) {
+            let targets = self.next_targets();
+            (targets[0].id, targets[1].id)
+        }
+
+        fn next_message(&mut self) -> String {
+            match self.next() {
+                Report::Done {
+                    result: Some(result),
+                    ..
+                } => result.message,
+                other => panic!("expected a result, not {other:?}"),
+            }
         }
     }
 
-    fn next_message(reports: &Receiver<Report>) -> String {
-        match reports.recv().expect("the runner is running") {
-            Report::Done(_, Some(result), _) => result.message,
-            other => panic!("expected a result, not {other:?}"),
+    #[test]
+    fn only_a_target_that_stays_healthy_is_no_news() {
+        let spec = discover(&context(1)).remove(0);
+        let mut target = Target {
+            description: describe(ProbeId(1), &KIND, &spec),
+            server: None,
+            check: None,
+            newsworthy_runs: 1,
+        };
+        let (good, failed) = (
+            ProbeOutcome::good(),
+            ProbeOutcome::failed(spec.severity, ""),
+        );
+        let count_news = |target: &mut Target| {
+            let runs = [good.as_ref(), None].into_iter().cycle().take(100);
+            runs.filter(|result| target.record(*result, Duration::ZERO))
+                .count()
+        };
+        assert_eq!(count_news(&mut target), 1);
+
+        for (result, waited) in [(&failed, Duration::ZERO), (&good, spec.late_after)] {
+            assert!(target.record(result.as_ref(), waited));
+            assert_eq!(count_news(&mut target), DEPTH as usize);
         }
     }
 
@@ -439,42 +574,45 @@ mod tests {
                     .collect()
             },
         };
-        let (report, reports) = report_channel();
-        let probes = Probes::start_kinds(vec![&MANY, &KIND], context(1), report).expect("a thread");
+        let mut watched = Watched::start(vec![&MANY, &KIND]);
 
-        let Ok(Report::Targets(targets)) = reports.recv() else {
-            panic!("expected targets");
-        };
+        let targets = watched.next_targets();
         assert_eq!(targets.iter().filter(|t| t.probe == KIND.name).count(), 2);
-        assert_eq!(probes.omitted(), PROBE_TARGETS_MAX);
+        assert_eq!(watched.probes.omitted(), PROBE_TARGETS_MAX);
     }
 
     #[test]
     fn changed_port_recreates_only_its_probe() {
-        let (probes, reports) = start();
-        let (fixed, old) = next_targets(&reports);
+        let mut watched = Watched::start(vec![&KIND]);
+        let (fixed, old) = watched.next_ids();
 
-        probes.set_context(context(2));
-        let (same, new) = next_targets(&reports);
+        watched.probes.set_context(context(2));
+        let (same, new) = watched.next_ids();
         assert!(same == fixed && new != old);
 
-        probes.run(vec![old, new]);
-        assert_eq!(next_message(&reports), "port 2 with 2 members");
+        watched.probes.run(&[old, new]);
+        assert_eq!(watched.next_message(), "port 2 with 2 members");
     }
 
     #[test]
     fn hung_probe_does_not_block_others_or_run_twice() {
         let closed = GATE.lock();
-        let (probes, reports) = start();
-        let (hung, other) = next_targets(&reports);
+        let mut watched = Watched::start(vec![&KIND]);
+        let (hung, other) = watched.next_ids();
 
-        probes.run(vec![hung, hung, other]);
-        assert_eq!(next_message(&reports), "port 1 with 1 members");
+        watched.probes.run(&[hung, hung, other]);
+        assert_eq!(watched.next_message(), "port 1 with 1 members");
 
         drop(closed);
-        assert_eq!(next_message(&reports), "port 0 with 1 members");
-        drop(probes);
-        assert!(reports.recv().is_err(), "no further reports");
+        assert_eq!(watched.next_message(), "port 0 with 1 members");
+        let runner = Arc::clone(&watched.probes.0);
+        assert!(watched.reports.is_empty());
+        let state = runner.lock();
+        assert_eq!((state.unfinished, state.reports.len()), (0, 0));
+        drop(state);
+
+        drop((runner, watched.probes));
+        watched.news.iter().for_each(drop);
     }
 
     #[test]
@@ -507,31 +645,30 @@ mod tests {
         }
 
         let outage = DEAD.lock();
-        let (report, reports) = report_channel();
-        let probes = Probes::start_kinds(vec![&SERVERS], context(1), report).expect("a thread");
-        let Ok(Report::Targets(targets)) = reports.recv() else {
-            panic!("expected targets");
-        };
-        probes.run(targets.iter().map(|target| target.id).collect());
-        assert_eq!(next_message(&reports), "port 1 with 1 members");
+        let mut watched = Watched::start(vec![&SERVERS]);
+        let targets = watched.next_targets();
+        watched
+            .probes
+            .run(&Vec::from_iter(targets.iter().map(|target| target.id)));
+        assert_eq!(watched.next_message(), "port 1 with 1 members");
         assert!(STARTED.load(Ordering::Relaxed) <= RUNS_PER_SERVER_MAX);
 
         drop(outage);
         for _ in 0..MOUNTS {
-            assert_eq!(next_message(&reports), "");
+            assert_eq!(watched.next_message(), "");
         }
     }
 
     #[test]
     fn probe_that_panics_fails_and_runs_again() {
-        let (probes, reports) = start();
-        next_targets(&reports);
-        probes.set_context(context(PANICKING));
-        let (_, moving) = next_targets(&reports);
+        let mut watched = Watched::start(vec![&KIND]);
+        watched.next_ids();
+        watched.probes.set_context(context(PANICKING));
+        let (_, moving) = watched.next_ids();
 
         for _ in 0..2 {
-            probes.run(vec![moving]);
-            assert!(next_message(&reports).contains("panicked"));
+            watched.probes.run(&[moving]);
+            assert!(watched.next_message().contains("panicked"));
         }
     }
 }

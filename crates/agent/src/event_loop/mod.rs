@@ -133,6 +133,16 @@ impl EventLoop {
         let ready = self.inputs.wait(&self.network, self.deadline());
         self.stats.record_iteration();
 
+        // The reports of healthy probes wake nobody, so they precede the timers of their runs.
+        let now = clock::now();
+        if self.probes.take_reports(now, &mut self.node) {
+            self.dispatch(|this, now| this.publisher.schedule_if_changed(now, &this.node));
+        }
+        // A wave that has waited for an input begins before that is handled.
+        let due = self.node.deadline();
+        if (due..self.collectors.defer(due)).contains(&now) {
+            self.dispatch(Self::handle_timeout);
+        }
         for index in ready.sockets() {
             self.read_socket(index, buffer);
             // Send the replies before reading the next socket.
@@ -148,6 +158,10 @@ impl EventLoop {
         }
         if ready.mailbox {
             for message in self.inputs.take_messages() {
+                // The node must have asked for the samples of a scheduled round.
+                if matches!(message, Message::Samples(..)) && self.node.deadline() <= clock::now() {
+                    self.dispatch(Self::handle_timeout);
+                }
                 self.dispatch(|this, now| this.handle_message(now, message));
             }
         }
@@ -159,18 +173,15 @@ impl EventLoop {
         if self.node.deadline() <= now {
             self.dispatch(Self::handle_timeout);
         }
-        if self
-            .collectors
-            .thread()
-            .deadline()
-            .is_some_and(|due| due <= now)
-        {
+        if self.collectors.deadline().is_some_and(|due| due <= now) {
             self.dispatch(Self::handle_samples_timeout);
         }
         if self.network.deadline() <= now {
             self.dispatch(Self::check_addresses);
         }
         if self.next_tick <= now + TICK_EARLY {
+            // The local row must not wait for the periodic tasks.
+            self.flush();
             self.dispatch(Self::tick);
         }
 
@@ -180,10 +191,10 @@ impl EventLoop {
 
     fn deadline(&self) -> Instant {
         let deadlines = [
-            Some(self.node.deadline()),
+            Some(self.collectors.defer(self.node.deadline())),
             Some(self.network.deadline()),
             self.publisher.deadline(),
-            self.collectors.thread().deadline(),
+            self.collectors.deadline(),
             self.exit_at(),
         ];
         deadlines
@@ -245,38 +256,41 @@ impl EventLoop {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        self.stats.record_delay(now - self.node.deadline());
+        let due = self.collectors.defer(self.node.deadline());
+        self.stats.record_delay(now - due);
         self.node.handle_timeout(now);
         self.publisher.schedule_if_changed(now, &self.node);
+    }
+
+    fn handle_samples(&mut self, now: Instant, mut samples: Samples) {
+        // A late round is served locally but not gossiped.
+        let on_time = self.collectors.complete_round(now);
+        self.collectors
+            .enforce_cpu_budget(now, &self.node.record().facts, &samples);
+        self.process_samples(now, &mut samples, on_time);
+        if on_time {
+            self.collectors.schedule_round(now, &self.node);
+        }
+        let console = (samples.value(CONSOLE_IN_USE) == Some(1.0)).then(Vec::new);
+        self.shared.advertise(Extension::CONSOLE, console);
+        self.collectors.share(now, samples);
+        if !self.shared.gpus().is_empty() {
+            self.publish_extensions(now);
+        }
     }
 
     /// Sending a reply fails harmlessly if the caller has timed out.
     fn handle_message(&mut self, now: Instant, message: Message) {
         let node = &mut self.node;
         match message {
-            Message::Samples(mut samples) => {
-                // A late round is served locally but not gossiped.
-                let on_time = self.collectors.complete_round();
-                self.collectors
-                    .enforce_cpu_budget(now, &node.record().facts, &samples);
-                self.process_samples(now, &mut samples, on_time);
-                let console = (samples.value(CONSOLE_IN_USE) == Some(1.0)).then(Vec::new);
-                self.shared.advertise(Extension::CONSOLE, console);
-                self.collectors.share(now, samples);
-                if !self.shared.gpus().is_empty() {
-                    self.publish_extensions(now);
-                }
+            Message::Samples(samples, sent) => {
+                self.stats.record_delay(now - sent);
+                self.handle_samples(now, samples);
             }
             Message::Facts(facts) => {
                 if self.facts.update(now, facts) {
                     self.publish_facts(now);
                 }
-            }
-            Message::Probe(started, reports) => {
-                for report in reports {
-                    self.probes.handle_report(now, node, started, report);
-                }
-                self.publisher.schedule_if_changed(now, node);
             }
             Message::HttpProbed(id, fault) => {
                 node.handle_http_probe(now, &id, fault);
@@ -433,7 +447,7 @@ impl EventLoop {
             self.rename(now, name);
         }
         if self.facts.poll_refresh(now) {
-            self.collectors.thread().request_facts();
+            self.collectors.request_facts();
         }
         self.seeds.tick(now, &self.node, &mut self.store);
         self.store.tick(now);
@@ -680,7 +694,7 @@ impl EventLoop {
         counters.extend(self.stats.counters());
         counters.extend([
             ("peermon.loop.snapshots", self.publisher.published()),
-            ("peermon.rounds.late", self.collectors.thread().late_rounds),
+            ("peermon.rounds.late", self.collectors.late_rounds()),
             ("peermon.state.failures", self.store.failures()),
             ("peermon.identities", self.identity.key_changes()),
             ("peermon.reloads", self.reloader.applied()),

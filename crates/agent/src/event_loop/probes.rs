@@ -7,6 +7,7 @@ use crate::threads::message::Message;
 use peermon_collector::OMITTED;
 use peermon_model::{Instant, LabelValues, Sample, Samples, Snapshot};
 use peermon_node::{Node, PeerSampler, ProbeTarget};
+use peermon_platform::clock::instant;
 use peermon_probes::{KINDS, ProbeContext, Probes, Report};
 
 /// Handle to the self-probe threads.
@@ -18,8 +19,6 @@ pub(super) struct SelfProbes {
     /// The part of the context that comes from the configuration.
     context: ProbeContext,
     sampler: PeerSampler,
-    /// Start time, which distinguishes the reports of these probes from those of earlier ones.
-    started: Instant,
 }
 
 impl SelfProbes {
@@ -37,8 +36,7 @@ impl SelfProbes {
         if matches!(config.collect.sample_source, ValueSource::Host)
             && !disabled.iter().any(|name| name == "all")
         {
-            let report = move |reports| sender.send(Message::Probe(now, reports));
-            match Probes::start(&disabled, context.clone(), report) {
+            match Probes::start(&disabled, context.clone(), move || sender.wake()) {
                 Ok(started) => probes = Some(started),
                 Err(error) => {
                     tracing::error!(%error, "cannot start self-probes; continuing without them");
@@ -51,7 +49,6 @@ impl SelfProbes {
             disabled,
             context,
             sampler: PeerSampler::new(now),
-            started: now,
         }
     }
 
@@ -81,26 +78,35 @@ impl SelfProbes {
     /// Starts the runs that are due.
     pub(super) fn start_runs(&self, node: &mut Node) {
         if let Some(probes) = &self.probes {
-            probes.run(std::iter::from_fn(|| node.poll_self_probe()).collect());
+            probes.run(&Vec::from_iter(std::iter::from_fn(|| {
+                node.poll_self_probe()
+            })));
         }
     }
 
-    pub(super) fn handle_report(
-        &mut self,
-        now: Instant,
-        node: &mut Node,
-        started: Instant,
-        report: Report,
-    ) {
-        match report {
-            // Ignore probes replaced by a reload, because their failures would never be cleared.
-            _ if started != self.started => {}
-            Report::Targets(targets) => {
-                self.targets = targets;
-                self.attach(now, node);
+    /// Passes the new reports to `node`, and returns whether there were any.
+    pub(super) fn take_reports(&mut self, now: Instant, node: &mut Node) -> bool {
+        let reports = self.probes.as_ref().map(Probes::take_reports);
+        let reports = reports.unwrap_or_default();
+        let has_reports = !reports.is_empty();
+        for report in reports {
+            match report {
+                Report::Targets(targets) => {
+                    self.targets = targets;
+                    self.attach(now, node);
+                }
+                Report::Done {
+                    id,
+                    result,
+                    elapsed,
+                    ended,
+                } => {
+                    let age = instant().saturating_duration_since(ended);
+                    node.handle_self_probe(now.before(age), id, result, elapsed);
+                }
             }
-            Report::Done(id, result, elapsed) => node.handle_self_probe(now, id, result, elapsed),
         }
+        has_reports
     }
 
     /// Sends the current membership to the probes, if that is due.

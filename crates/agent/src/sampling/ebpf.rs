@@ -29,7 +29,7 @@ pub(crate) fn wrap_source(
 
 #[cfg(feature = "ebpf")]
 mod enabled {
-    use peermon_collector::{Demand, Source};
+    use peermon_collector::{Demand, Source, Work};
     use peermon_ebpf::{LoadResult, Probe, Reader};
     use peermon_model::{Facts, Instant, Samples};
 
@@ -37,7 +37,11 @@ mod enabled {
     /// and does not affect `source`.
     pub(crate) fn wrap_source(source: Box<dyn Source>) -> Box<dyn Source> {
         match Reader::start(log_load_result) {
-            Ok(reader) => Box::new(EbpfSource { source, reader }),
+            Ok(reader) => Box::new(EbpfSource {
+                source,
+                reader,
+                has_begun: false,
+            }),
             Err(error) => {
                 tracing::warn!(%error, "eBPF unavailable");
                 source
@@ -76,11 +80,20 @@ mod enabled {
     struct EbpfSource {
         source: Box<dyn Source>,
         reader: Reader,
+        has_begun: bool,
     }
 
     impl Source for EbpfSource {
-        fn round(&mut self, now: Instant) -> Samples {
+        fn begin_round(&mut self, now: Instant) -> Option<Work> {
+            self.has_begun = true;
             self.reader.request(now);
+            self.source.begin_round(now)
+        }
+
+        fn round(&mut self, now: Instant) -> Samples {
+            if !std::mem::take(&mut self.has_begun) {
+                self.reader.request(now);
+            }
             let mut round = self.source.round(now);
             self.reader.receive(&mut round);
             round

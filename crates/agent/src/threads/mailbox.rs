@@ -65,6 +65,11 @@ impl<T> Sender<T> {
         wake(&self.waker);
         sent
     }
+
+    /// Wakes the event loop without a message.
+    pub(crate) fn wake(&self) {
+        wake(&self.waker);
+    }
 }
 
 fn wake(waker: &OwnedFd) {

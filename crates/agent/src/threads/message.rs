@@ -20,16 +20,14 @@ pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A worker's result or a request, sent to the event loop by another thread.
 #[derive(Debug)]
 pub(crate) enum Message {
-    /// The collectors finished a round.
-    Samples(Samples),
+    /// The collectors finished a round at this time.
+    Samples(Samples, Instant),
     /// The collectors gathered the host's facts.
     Facts(Facts),
     /// A seed's host name was resolved.
     SeedResolved(ResolvedSeed),
     /// A write to the state directory failed.
     StoreFailed(StateError),
-    /// Self-probe reports, tagged with the start time of the prober that produced them.
-    Probe(Instant, Vec<peermon_probes::Report>),
     /// An HTTP probe of a peer finished, with the fault if it failed.
     HttpProbed(NodeId, Option<peermon_model::PeerFault>),
     /// A feature changed the extensions of the local record.

@@ -10,10 +10,10 @@ mod tests;
 use crate::collect::{COLLECTORS, Entry, Round, Setup};
 use crate::config::Config;
 use crate::error::ConfigError;
-use crate::executor::{TimeoutExecutor, Timeouts};
+use crate::executor::{Staged, TimeoutExecutor, Timeouts};
 use crate::limits::{COLLECTOR_TIMEOUT, HUNG_COLLECTORS_MAX, ROUND_TIMEOUT, SYSTEM_WINDOW_MAX};
 use crate::schedule::{Demand, DetailSchedule};
-use crate::source::Source;
+use crate::source::{Source, Work};
 use facts::FactsReader;
 use peermon_host::Root;
 use peermon_model::{Facts, Instant, Samples, Selector};
@@ -23,7 +23,7 @@ use task::Task;
 
 /// Runs the collectors of a host.
 ///
-/// Collectors run in order on one worker thread. One that times out is reported as failed and
+/// Collectors run in order on one thread. One that times out is reported as failed and
 /// abandoned with that thread, and the others continue on a new thread. If it returns soon, as on a
 /// saturated host, its samples are part of the next round. Otherwise it is retried with exponential
 /// backoff.
@@ -33,11 +33,19 @@ pub struct Runner {
     slots: Vec<Slot>,
     /// Its keys are indices of `slots`.
     executor: TimeoutExecutor<usize, Task, Round, ()>,
+    begun: Option<Begun>,
     /// When the metrics about the collectors' runs are new, besides after each failure.
     run_metrics: DetailSchedule,
     rounds: u64,
     samples_expected: usize,
     facts: FactsReader,
+}
+
+/// A round whose collectors have been chosen.
+struct Begun {
+    /// The outcomes of earlier runs that ended late.
+    late: Vec<(usize, RunOutcome)>,
+    due: Staged<usize, Task, Round, ()>,
 }
 
 impl Runner {
@@ -91,6 +99,7 @@ impl Runner {
                 .collect(),
             executor: TimeoutExecutor::new("peermon-collect", Task::run, timeouts),
             run_metrics: DetailSchedule::new(options.round_interval()),
+            begun: None,
             rounds: 0,
             samples_expected: 0,
             facts: FactsReader::new(),
@@ -99,12 +108,12 @@ impl Runner {
         }
     }
 
-    /// Runs the due collectors. Returns their outcomes, after those of earlier runs that ended late.
-    fn run_due(&mut self, now: Instant) -> Vec<(usize, RunOutcome)> {
-        let mut outcomes = Vec::new();
+    fn begin(&mut self, now: Instant) -> Begun {
+        self.rounds += 1;
+        let mut late = Vec::new();
         for (index, task) in self.executor.take_recovered() {
-            if let Some(late) = self.slots[index].recover(now, self.rounds, task) {
-                outcomes.push((index, late));
+            if let Some(outcome) = self.slots[index].recover(now, self.rounds, task) {
+                late.push((index, outcome));
             }
         }
 
@@ -114,8 +123,8 @@ impl Runner {
                 tasks.push((index, task));
             }
         }
-        outcomes.extend(self.executor.run(tasks, &Round::new(now, &self.setup)));
-        outcomes
+        let due = self.executor.stage(tasks, Round::new(now, &self.setup));
+        Begun { late, due }
     }
 
     /// Adds the cached samples of a collector that did not run to `round`. If it is hung or backing
@@ -132,9 +141,14 @@ impl Runner {
 }
 
 impl Source for Runner {
+    fn begin_round(&mut self, now: Instant) -> Option<Work> {
+        let begun = self.begun.take().unwrap_or_else(|| self.begin(now));
+        self.executor.work(&self.begun.insert(begun).due)
+    }
+
     fn round(&mut self, now: Instant) -> Samples {
-        self.rounds += 1;
-        let outcomes = self.run_due(now);
+        let Begun { late, due } = self.begun.take().unwrap_or_else(|| self.begin(now));
+        let outcomes = late.into_iter().chain(self.executor.finish(due));
 
         let mut round = Samples {
             list: Vec::with_capacity(self.samples_expected),
