@@ -323,6 +323,11 @@ impl Bus {
         self.queue.lock().subscribe()
     }
 
+    /// Counts the batches that have been sent to the consumers.
+    pub fn batches_sent(&self) -> u64 {
+        self.queue.lock().sent
+    }
+
     /// Returns the latest sample of each series that matches any selector, sorted by key.
     ///
     /// It reads only the series whose names have the selectors' names or prefixes.

@@ -303,6 +303,21 @@ impl Dispatch for Router {
             }
         };
         let mut reply = scope(principal.clone(), handle.instrument(span)).boxed();
+        if opens_with_item {
+            reply = Box::pin(async move {
+                let (first, rest) = reply.await?.fuse().into_future().await;
+                Ok(stream::iter(first).chain(rest).boxed())
+            });
+        }
+        if principal.is_client() && !method.is_get() {
+            // The client's next request need not pass through the runtime's thread. So that it sees all effects of this
+            // one, the tasks that those have woken run first.
+            reply = Box::pin(async move {
+                let items = reply.await?;
+                crate::on_runtime(tokio::task::yield_now()).await.ok();
+                Ok(items)
+            });
+        }
         if is_costly {
             let offload = self.offload.clone();
             let ledger = self.memory.clone();
@@ -312,12 +327,6 @@ impl Dispatch for Router {
             if is_serving() {
                 reply = async move { crate::on_runtime(reply).await? }.boxed();
             }
-        }
-        if opens_with_item {
-            reply = Box::pin(async move {
-                let (first, rest) = reply.await?.fuse().into_future().await;
-                Ok(stream::iter(first).chain(rest).boxed())
-            });
         }
         let reply = async move {
             tokio::time::timeout(timeout, reply).await.map_err(|_| {

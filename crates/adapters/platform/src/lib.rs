@@ -18,7 +18,7 @@ mod workers;
 pub use alarm::Alarm;
 pub use executor::Executor;
 pub use machine::{BoxFuture, HttpRequest, Machine, Stream, enter, simulated};
-pub use task::{spawn, spawn_blocking};
+pub use task::{spawn, spawn_blocking, start_blocking};
 pub use workers::{Workers, keep_resolver_thread};
 
 use ring::rand::{SecureRandom, SystemRandom};

@@ -38,6 +38,18 @@ pub fn spawn_blocking<T: Send + 'static>(
     })
 }
 
+/// Like [`spawn_blocking`], for work that reports its own result. That spares the runtime's thread two wake-ups.
+pub fn start_blocking(work: impl FnOnce() + Send + 'static) {
+    let runtime = Handle::current();
+    match Pool::of(&runtime).filter(|_| simulated().is_none()) {
+        Some(pool) => pool.run(Box::new(move || {
+            let _entered = runtime.enter();
+            catch_unwind(AssertUnwindSafe(work)).ok();
+        })),
+        None => drop(spawn_blocking(work)),
+    }
+}
+
 fn spawn_on_worker<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
     let runtime = Handle::current();
     let Some(pool) = Pool::of(&runtime) else {

@@ -28,6 +28,7 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
@@ -100,9 +101,19 @@ impl Acceptor {
     }
 
     async fn accept(&self, listener: &Listener) -> io::Result<(Socket, Transport)> {
-        match listener {
+        poll_fn(|cx| self.poll_accept(listener, cx)).await
+    }
+
+    fn poll_accept(
+        &self,
+        listener: &Listener,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<(Socket, Transport)>> {
+        // The server's own thread watches the new socket, so that a request does not wake the backend's runtime.
+        let _thread = self.thread.enter();
+        Poll::Ready(match listener {
             Listener::Tcp(listener, local) => {
-                let (stream, peer) = listener.accept().await?;
+                let (stream, peer) = ready!(listener.poll_accept(cx))?;
                 // Disable Nagle's algorithm so that small events are sent immediately.
                 stream.set_nodelay(true)?;
                 let local = *local;
@@ -111,14 +122,14 @@ impl Acceptor {
                 Ok((socket, Transport::Tcp { local, peer, tls }))
             }
             Listener::Unix(listener) => {
-                let (stream, _) = listener.accept().await?;
+                let (stream, _) = ready!(listener.poll_accept(cx))?;
                 let credentials = stream.peer_cred()?;
                 let uid = credentials.uid();
                 let gid = credentials.gid();
                 let socket = Socket::Unix(UnixClient::new(stream));
                 Ok((socket, Transport::Unix { uid, gid }))
             }
-        }
+        })
     }
 
     /// Serves a connection until it closes, is evicted or outlasts the server.
@@ -500,11 +511,13 @@ async fn compress(scope: &Scope, response: Response) -> Response {
     };
 
     // Compressing a large node list takes tens of milliseconds, so keep it off the I/O thread.
-    let compressed = scope.call({
+    let compressed = if plain.len() <= limits::INLINE_GZIP_BYTES_MAX {
+        Ok(gzip(&plain))
+    } else {
         let plain = plain.clone();
-        move |_| gzip(&plain)
-    });
-    let Ok(Ok(compressed)) = compressed.await else {
+        scope.call(move |_| gzip(&plain)).await
+    };
+    let Ok(Ok(compressed)) = compressed else {
         return Response::from_parts(parts, plain.into());
     };
 

@@ -80,6 +80,8 @@ pub const CACHED_USERS_MAX: usize = 1024;
 
 /// Minimum response size for compression. Smaller responses fit in a few packets anyway.
 pub const GZIP_BYTES_MIN: usize = 4096;
+/// Maximum response size that is compressed on the server's thread. That is as fast as waking a worker.
+pub const INLINE_GZIP_BYTES_MAX: usize = 32 * 1024;
 /// Compression level. A 1.7 MB node list shrinks to 9% at level 1 and to 6% at level 6, which is
 /// several times slower.
 pub const GZIP_LEVEL: u32 = 1;

@@ -35,7 +35,7 @@ pub struct Backend {
     pub tokens: Option<Arc<dyn Authenticate>>,
     /// The ledger on which unread responses draw.
     pub memory: peermon_model::memory::Ledger,
-    /// The runtime that provides the server's timers, sockets and workers.
+    /// The runtime that provides the server's timers, listeners and workers.
     pub runtime: Handle,
 }
 

@@ -24,6 +24,7 @@ pub(super) struct Queue {
     /// The slots that a consumer may still be waiting for and their sizes, oldest first.
     waiting: VecDeque<(Weak<Slot>, usize)>,
     memory: Reservation,
+    pub(super) sent: u64,
 }
 
 /// Receives the batches of a [`Bus`](super::Bus).
@@ -36,6 +37,7 @@ impl Queue {
             sender: broadcast::Sender::new(BATCHES_MAX),
             waiting: VecDeque::new(),
             memory: ledger.reservation(Pool::Recording, Principal::Daemon),
+            sent: 0,
         }
     }
 
@@ -62,6 +64,7 @@ impl Queue {
         let slot = Arc::new(Mutex::new(Some(batch)));
         self.waiting.push_back((Arc::downgrade(&slot), bytes));
         self.sender.send(slot).ok();
+        self.sent += 1;
     }
 }
 
