@@ -23,7 +23,7 @@ pub use error::{Error, ImportError};
 pub use import::{ImportSizer, ImportedPage, import_id, import_order};
 pub use page::{Author, Keys, decode_page};
 pub use read::{
-    EventFilter, EventPage, ExportCursor, IMPORT_MARGIN, Listing, PagesRead, ProcessList,
+    Basis, EventFilter, EventPage, ExportCursor, IMPORT_MARGIN, Listing, PagesRead, ProcessList,
     RangeQuery, SeriesData, SeriesFilter, StoredEvent, TierCursor, TierQuery, TieredSeries,
 };
 pub use store::{

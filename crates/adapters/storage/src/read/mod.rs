@@ -3,6 +3,7 @@
 //! A read works on the pages that a log had at its start, so it needs no lock and sees each sample
 //! once, whatever is merged or deleted meanwhile.
 
+mod basis;
 mod export;
 mod listing;
 mod pages_read;
@@ -11,6 +12,7 @@ mod records;
 mod scan;
 mod tiers;
 
+pub use basis::Basis;
 pub use export::ExportCursor;
 pub use listing::Listing;
 pub use pages_read::PagesRead;

@@ -1,5 +1,6 @@
 //! Tests of the store with simulated time, and of the SQL engine.
 
+mod basis;
 mod copies;
 mod formats;
 mod imports;
