@@ -16,6 +16,7 @@ use rusqlite::vtab::{
 };
 use rusqlite::{Connection, Error, Result, ffi};
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::ffi::{CStr, c_int};
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
@@ -131,6 +132,7 @@ unsafe impl VTab for Table {
             remaining: Box::new(std::iter::empty()),
             names: Vec::new(),
             series: None,
+            labels: OnceCell::new(),
             samples: Vec::new(),
             index: 0,
         })
@@ -177,6 +179,8 @@ struct Cursor {
     /// The conditions that SQLite does not check.
     names: Vec<Selector>,
     series: Option<Arc<Series>>,
+    /// The labels of `series` as JSON.
+    labels: OnceCell<String>,
     samples: Vec<Sample>,
     index: usize,
 }
@@ -255,6 +259,7 @@ unsafe impl VTabCursor for Cursor {
                 self.samples = rows(&data);
                 self.index = 0;
                 self.series = Some(data.series);
+                self.labels.take();
             }
         }
         Ok(())
@@ -270,7 +275,10 @@ unsafe impl VTabCursor for Cursor {
             TIME => context.set_result(sample.time.as_seconds()),
             NODE => context.set_result(key.target.as_str()),
             METRIC => context.set_result(key.metric.as_str()),
-            LABELS => context.set_result(serde_json::json!(key.labels).to_string()),
+            LABELS => {
+                let json = || serde_json::json!(key.labels).to_string();
+                context.set_result(self.labels.get_or_init(json).as_str())
+            }
             // SQLite turns NaN into NULL.
             VALUE => context.set_result(sample.value),
             _ => context.set_result(sample.count),
