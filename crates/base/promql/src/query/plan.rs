@@ -4,6 +4,8 @@
 //! if it is evaluated over any partition of the instances, and the results are combined. The plan
 //! replaces the largest such expressions, as the promql-engine of Thanos does.
 
+mod steps;
+
 use crate::ast::{Aggregate, Aggregator, Binary, Expr, Grouping, Operator};
 use crate::column::{Column, Columns};
 use crate::eval::Evaluator;

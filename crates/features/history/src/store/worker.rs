@@ -5,7 +5,7 @@ use crate::seconds;
 use crate::store::event_size::event_bytes;
 use crate::store::problems;
 use crate::store::space::{Allowance, UNKNOWN_SPACE};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use peermon_api::{Error, JournalEvent};
 use peermon_model::memory::{Pool, Reservation};
 use peermon_model::{Extension, NodeId, Point, Principal, units};
@@ -41,7 +41,7 @@ const RESTORE_WAIT: Duration = Duration::from_secs(5);
 /// How long a client's samples wait for the store before they are refused.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time after which a long read or maintenance lets other jobs run.
-const SLICE: Duration = Duration::from_millis(20);
+pub(crate) const SLICE: Duration = Duration::from_millis(20);
 /// Jobs that can wait for the thread. Further callers wait for room.
 const JOBS_MAX: usize = 64;
 /// Reads in progress, and those of one node. With one each, no node can fill the queue of jobs.
@@ -129,6 +129,40 @@ struct Signals {
     allowance: Mutex<Option<Allowance>>,
     /// Changes after each save and its maintenance.
     saves: watch::Sender<()>,
+    /// The store while the thread waits for a job, so that a read can start without waking it.
+    idle: Mutex<Option<Idle>>,
+}
+
+/// A store that the thread is not using.
+struct Idle {
+    store: Store,
+    /// The node's ID and name, as the store has them.
+    identity: (NodeId, String),
+}
+
+/// Makes the store idle until this is dropped.
+struct Lent<'a>(&'a mut StoreThread);
+
+impl<'a> Lent<'a> {
+    fn new(owner: &'a mut StoreThread) -> Lent<'a> {
+        let identity = owner.followed.clone();
+        let idle = identity.and_then(|identity| {
+            Some(Idle {
+                store: owner.store.take()?,
+                identity,
+            })
+        });
+        *owner.signals.idle.lock() = idle;
+        Lent(owner)
+    }
+}
+
+impl Drop for Lent<'_> {
+    fn drop(&mut self) {
+        if let Some(idle) = self.0.signals.idle.lock().take() {
+            self.0.store = Some(idle.store);
+        }
+    }
 }
 
 /// Signs pages with the node's key.
@@ -173,6 +207,7 @@ impl Worker {
             limits: config.limits(),
             size_max: config.size_max(),
             store: None,
+            followed: None,
             memory: cx.memory.reservation(Pool::Recording, Principal::Daemon),
             index: cx.memory.reservation(Pool::Series, Principal::Daemon),
             clock_stepped: None,
@@ -280,8 +315,29 @@ impl Worker {
     /// Gives a read the pages that the store has now. The caller decodes them, so that it delays
     /// neither the recording nor other reads. After a start, it waits up to [`RESTORE_WAIT`].
     pub(crate) async fn start_read(&self, cursor: TierCursor) -> Result<TierCursor, Error> {
+        if let Some(store) = self.idle_store() {
+            return Ok(store.start_read(cursor));
+        }
         self.readable().await;
         self.run(|store| Ok(store.start_read(cursor))).await
+    }
+
+    /// Returns the store if the thread is not using it, and a job would find it in the same state. The thread cannot
+    /// start a job meanwhile, so the caller must not wait for anything, not even for the disk.
+    pub(crate) fn idle_store(&self) -> Option<MappedMutexGuard<'_, Store>> {
+        let table = self.cx.host.table();
+        let me = &table.node(&table.me)?.record;
+        let is_current = |idle: &&mut Idle| {
+            let (id, name) = &idle.identity;
+            (*id, name.as_str()) == (me.id, me.name.as_str())
+                && self.is_restored()
+                && self.queue.lock().appends.is_empty()
+        };
+        let idle = self.signals.idle.lock();
+        MutexGuard::try_map(idle, |idle| {
+            Some(&mut idle.as_mut().filter(is_current)?.store)
+        })
+        .ok()
     }
 
     /// Waits until reads start at once.
@@ -479,6 +535,8 @@ struct StoreThread {
     /// The option `history.size_max`.
     size_max: Option<u64>,
     store: Option<Store>,
+    /// The identity that was last given to the store.
+    followed: Option<(NodeId, String)>,
     clock_stepped: Option<Instant>,
     /// When to open the store again after a panic.
     restart_at: Option<Instant>,
@@ -512,6 +570,7 @@ impl StoreThread {
                 result => return result.ok(),
             }
         }
+        let _lent = Lent::new(self);
         peermon_platform::thread::block_on(jobs.recv())
     }
 
@@ -590,6 +649,7 @@ impl StoreThread {
     fn follow_identity(&mut self) {
         let (id, name) = self.identity();
         self.with_store(|store| store.set_identity(id, &name)).ok();
+        self.followed = Some((id, name));
     }
 
     /// Limits the store's growth to what its file system allows now.
@@ -682,6 +742,7 @@ impl StoreThread {
     fn open(&mut self) {
         let (id, name) = self.identity();
         let keys = Arc::new(HostKeys(Arc::clone(&self.cx.host)));
+        self.followed = Some((id, name.clone()));
         let author = Author { id, name, keys };
         match Store::open_as(&self.directory, self.limits, author, seconds(now())) {
             Ok(mut store) => {

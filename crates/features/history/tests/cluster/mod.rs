@@ -3,6 +3,7 @@
 mod limits;
 mod log;
 mod queries;
+mod refresh;
 mod renames;
 mod replicas;
 mod reports;

@@ -5,7 +5,7 @@ use crate::reading::types::need::{Latest, Need};
 use crate::reading::types::node_labels::NodeLabels;
 use crate::reading::types::removals::{self, Removal};
 use peermon_api::history::UnansweredNode;
-use peermon_model::names::{INSTANCE, JOB, NO_INSTANCE, NODE_JOB, RESERVED_LABELS, UP};
+use peermon_model::names::{INSTANCE, NO_INSTANCE, RESERVED_LABELS};
 use peermon_model::{Matcher, NodeEntry, NodeId, Registry, Selector, Timestamp};
 use peermon_runtime::is_live;
 use peermon_targets::Holdings;
@@ -91,9 +91,7 @@ impl Choice {
     pub(crate) fn removals(&self, scope: &Scope, needs: &[Need]) -> BTreeMap<String, Removal> {
         let mut all = BTreeMap::new();
         for need in needs.iter().filter(|need| need.latest != Latest::Only) {
-            let reads_up =
-                |one: &Selector| one.matches_name(UP) && one.matches_label(JOB, NODE_JOB);
-            if self.has_others() && need.selectors.iter().any(reads_up) {
+            if self.has_others() && need.reads_up_of_members() {
                 let start = Timestamp::from_millis(*need.times.start());
                 let removals = removals::since(&scope.cx, &scope.table, start).into_iter();
                 all.extend(

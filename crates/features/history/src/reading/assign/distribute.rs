@@ -17,6 +17,7 @@ use crate::reading::types::node_labels::NodeLabels;
 use crate::reading::types::outcome::{Combination, Origin};
 use crate::reading::types::removals::Removal;
 use crate::reading::types::time::HOUR;
+use crate::recording::holdings::Catalogue;
 use crate::replication::ring;
 use peermon_api::Error;
 use peermon_api::archive::ListArchivedTargets;
@@ -166,7 +167,7 @@ impl Distribution<'_> {
     /// Finds the running nodes that store series about instances other than themselves. Uses their catalogues, and
     /// surveys the nodes whose catalogues are missing or inconclusive.
     async fn locate(&mut self) -> Result<(), Error> {
-        self.task.catch_up().await;
+        self.task.evaluator.catch_up().await;
         let deadline = before(self.deadline, SURVEY_SHARE);
         self.places = Places::find(
             self.scope,
@@ -310,7 +311,7 @@ impl Distribution<'_> {
     }
 
     /// Finds out since when each needed node that is not running has been gone, and stores that in `task.absences`.
-    /// Holders are pinged before they are asked, and the results stay in `task.probes`. If a holder hangs,
+    /// Holders that are slow to answer are pinged, and the results stay in `task.probes`. If a holder hangs,
     /// `evaluate_remaining` can then skip it without waiting for a second timeout.
     async fn find_absences(&mut self) {
         let missing = self.missing();
@@ -438,8 +439,8 @@ impl Distribution<'_> {
         let removed = self.task.absences.removed().map(|(name, _)| name);
         remaining.extend(chosen.chain(found).chain(removed).cloned());
         let has_archive = archive::is_used(&self.scope.cx, self.task.source);
-        remaining
-            .retain(|name| !self.done.contains(name) && (has_archive || !self.lacks_series(name)));
+        let is_empty = |name: &str| self.lacks_series(name) || self.copies_lack_series(name);
+        remaining.retain(|name| !self.done.contains(name) && (has_archive || !is_empty(name)));
 
         let remaining = Vec::from_iter(remaining);
         let mut batches: Vec<_> = remaining.chunks(BATCH_INSTANCES).collect();
@@ -483,6 +484,33 @@ impl Distribution<'_> {
                 .failed
                 .keys()
                 .any(|node| self.places.nodes.contains(node))
+    }
+
+    /// Returns whether `name` is a member that is down, and the catalogues of its holders show that it has no series
+    /// that match the query. That is usual for a query about a job.
+    fn copies_lack_series(&self, name: &str) -> bool {
+        let is_down = self.choice.down.iter().any(|entry| entry.node == name);
+        if !is_down
+            || self.with_series.contains(name)
+            || !self.failed.is_empty()
+            || self.needs.iter().any(Need::reads_up_of_members)
+        {
+            return false;
+        }
+        let holders = ring::holders(&self.scope.table, &[name.into()]).into_iter();
+        let catalogues = holders.map(|node| self.places.catalogue(node));
+        let Some(catalogues) = catalogues.collect::<Option<Vec<_>>>() else {
+            return false;
+        };
+        let is_whole = |catalogue: &&Catalogue| {
+            let mut unlisted = catalogue
+                .authors()
+                .filter(|id| catalogue.has_unlisted_copy(**id));
+            unlisted.all(|id| self.places.catalogue(*id).is_some())
+        };
+        let mut jobs = catalogues.iter().flat_map(|catalogue| catalogue.jobs());
+        catalogues.iter().all(is_whole)
+            && jobs.any(|(_, job, is_copy)| is_copy && job.instances.contains_key(name))
     }
 
     /// Returns whether `node` may store series of the instances that no evaluator has answered for. Returns false

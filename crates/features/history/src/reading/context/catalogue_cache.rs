@@ -3,7 +3,7 @@
 //! A node sends its [`Catalogue`] on a stream, and ends the stream when the catalogue changes. That invalidates the
 //! cached copy, like a callback in AFS (Howard et al., 1988).
 
-use super::probes::Probes;
+use super::probes::{Probes, guarded};
 use crate::reading::types::limits::DIRECT_NODES_MAX;
 use crate::recording::holdings::{Catalogue, Held, WatchCatalogue};
 use futures_util::{FutureExt, StreamExt, future};
@@ -32,7 +32,7 @@ pub(crate) struct Asker<'a> {
     pub(crate) table: &'a Snapshot,
     /// Supplies this node's own catalogue.
     pub(crate) held: &'a Held,
-    /// If set, a peer is pinged before its catalogue is requested.
+    /// If set, a peer that is slow to send its catalogue is pinged.
     pub(crate) probes: Option<&'a Probes>,
 }
 
@@ -116,10 +116,8 @@ impl Catalogues {
         node: NodeId,
         version: Option<u32>,
     ) -> Result<Option<Arc<Catalogue>>, Error> {
-        if let Some(probes) = asker.probes {
-            probes.check(asker.cx, node).await?;
-        }
-        let mut stream = asker.cx.peer_subscribe(node, &WatchCatalogue {}).await?;
+        let opening = asker.cx.peer_subscribe(node, &WatchCatalogue {});
+        let mut stream = guarded(asker.probes, asker.cx, node, opening).await?;
         let catalogue = stream.next().await.ok_or_else(|| {
             Error::Unavailable("the connection closed before the response".into())
         })??;

@@ -1,6 +1,7 @@
 //! What all reads on one node share.
 
 use super::catalogue_cache::Catalogues;
+use super::kept_steps::KeptSteps;
 use super::shared::SharedResults;
 use super::silent::SilentPeers;
 use crate::recording::evictions;
@@ -13,8 +14,11 @@ use peermon_api::history::QUERY_TIMEOUT;
 use peermon_promql::Millis;
 use peermon_runtime::{Context, Slots, now};
 use peermon_storage::Store;
+use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
 /// The time limit of a query. It is 2 s shorter than the API endpoint's [`QUERY_TIMEOUT`], so that the caller of a
@@ -41,12 +45,16 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// The state that all queries share on this node: access to the store, caches, and the slots that limit how much work
 /// runs at once.
 #[derive(Clone)]
-pub(crate) struct Evaluator {
+pub(crate) struct Evaluator(Arc<Shared>);
+
+/// The fields of an [`Evaluator`].
+pub(crate) struct Shared {
     pub(crate) cx: Context,
     pub(crate) worker: Worker,
     pub(crate) held: Held,
     pub(crate) catalogues: Catalogues,
     pub(crate) results: SharedResults,
+    pub(crate) kept_steps: KeptSteps,
     pub(crate) silent: SilentPeers,
     pub(crate) present_since: PresentSince,
     pub(crate) evaluations: Slots,
@@ -56,7 +64,19 @@ pub(crate) struct Evaluator {
     /// caller's retries do not compete with each other for memory.
     pub(crate) retries: Slots,
     /// The cached result of [`Evaluator::store_start`], and when it was cached.
-    start: Arc<Mutex<Option<(Instant, Start)>>>,
+    start: Mutex<Option<(Instant, Start)>>,
+    /// The runtime whose tasks pass the samples of the bus to the store and to the holdings.
+    runtime: Handle,
+    /// How many batches of the bus they are known to have handled.
+    batches_handled: AtomicU64,
+}
+
+impl Deref for Evaluator {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
 }
 
 /// How far back the history in this node's store reaches. If the store cannot be read, [`Evaluator::store_start`]
@@ -77,7 +97,7 @@ impl Evaluator {
         held: &Held,
         present_since: PresentSince,
     ) -> Evaluator {
-        Evaluator {
+        Evaluator(Arc::new(Shared {
             cx: cx.clone(),
             worker: worker.clone(),
             evaluations: Slots::new(EVALUATIONS_MAX, EVALUATIONS_PER_CALLER_MAX),
@@ -89,7 +109,27 @@ impl Evaluator {
             scans: Slots::new(SCANS_MAX, SCANS_PER_CALLER_MAX),
             relays: Slots::new(RELAYS_MAX, RELAYS_PER_PEER_MAX),
             retries: Slots::new(EVALUATIONS_MAX, 1),
-            start: Arc::default(),
+            kept_steps: KeptSteps::new(cx),
+            start: Mutex::default(),
+            runtime: Handle::current(),
+            batches_handled: AtomicU64::new(0),
+        }))
+    }
+
+    /// Waits until the store and the holdings have been given all samples that have been published on the bus. A query
+    /// then sees what a client has just pushed, and what the preceding recording rule has computed.
+    pub(crate) async fn catch_up(&self) {
+        let sent = self.cx.bus.batches_sent();
+        if self.batches_handled.load(Ordering::Acquire) >= sent {
+            return;
+        }
+        // Those batches have woken their consumers, which run before a task that yields.
+        let turn = {
+            let _runtime = self.runtime.enter();
+            peermon_platform::spawn(tokio::task::yield_now())
+        };
+        if turn.await.is_ok() {
+            self.batches_handled.fetch_max(sent, Ordering::Release);
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod catalogue_cache;
 pub(crate) mod evaluator;
+pub(crate) mod kept_steps;
 pub(crate) mod probes;
 pub(crate) mod scope;
 pub(crate) mod shared;

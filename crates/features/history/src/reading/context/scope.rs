@@ -1,7 +1,7 @@
 //! The times and nodes that a query covers.
 
 use super::evaluator::Evaluator;
-use super::probes::Probes;
+use super::probes::{Probes, guarded};
 use crate::reading::types::window::SECONDS_MAX;
 use futures_util::{Stream, StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
@@ -78,7 +78,7 @@ pub(crate) struct Scope {
     pub(crate) down: Vec<UnansweredNode>,
     /// The names in the scope that are not members, sorted. Each may be a former member, a polled target or a typo.
     pub(crate) unknown: Vec<String>,
-    /// If set, each peer is pinged before it is read, so that an unreachable peer delays the query only briefly.
+    /// If set, a peer that is slow to answer is pinged, so that an unreachable peer delays the query only briefly.
     pub(crate) probes: Option<Probes>,
     /// Whether to read only stored samples. If false, a node that has history disabled supplies the latest values
     /// from its bus instead.
@@ -197,26 +197,19 @@ impl Scope {
         scope
     }
 
-    /// Fails if the node `id` does not answer a ping. Does nothing if `self.probes` is `None` or `id` is this node.
-    pub(crate) async fn probe(&self, id: NodeId) -> Result<(), Error> {
-        match &self.probes {
-            Some(probes) if id != self.table.me => probes.check(&self.cx, id).await,
-            _ => Ok(()),
-        }
-    }
-
     /// Sends `request` to `nodes` concurrently, and yields their answers as they arrive. If a node fails the ping of
-    /// [`Scope::probe`], it is not sent the request, and the ping's error is yielded for it.
+    /// [`Scope::probes`], the ping's error is yielded for it.
     pub(crate) fn fan_out<R: Call>(
         &self,
         nodes: Vec<NodeId>,
         request: &R,
     ) -> impl Stream<Item = (NodeId, Result<R::Response, Error>)> {
         let call = move |id| async move {
-            match self.probe(id).await {
-                Ok(()) => (id, self.cx.peer_call(id, request).await),
-                Err(error) => (id, Err(error)),
-            }
+            let probes = self.probes.as_ref().filter(|_| id != self.table.me);
+            (
+                id,
+                guarded(probes, &self.cx, id, self.cx.peer_call(id, request)).await,
+            )
         };
         let answers = stream::iter(nodes).map(call);
         answers.buffer_unordered(CONCURRENT_CALLS_MAX)

@@ -25,7 +25,7 @@ pub(crate) struct Task {
     /// Whether the request has a `nodes` parameter. If so, a member's built-in series are shown even if a scraped
     /// target on the same machine supplies them too. Copied from [`Scope::has_nodes`].
     pub(crate) has_nodes: bool,
-    /// If set, each peer is pinged before it is sent a request, so that an unreachable peer delays the query only
+    /// If set, a peer that is slow to answer a request is pinged, so that an unreachable peer delays the query only
     /// briefly.
     pub(crate) probes: Option<Probes>,
     /// The absences of the members that the query needs and that are not running. This is empty except on the asking
@@ -33,7 +33,7 @@ pub(crate) struct Task {
     pub(crate) absences: Arc<Absences>,
     /// The channel through which [`Task::emit`] passes samples on to whoever requested them. Only [`Work::Samples`]
     /// and [`Work::Inputs`] use it.
-    pub(crate) output: Option<mpsc::Sender<TieredSeries>>,
+    pub(crate) output: Option<mpsc::Sender<Vec<TieredSeries>>>,
 }
 
 impl Task {
@@ -50,17 +50,11 @@ impl Task {
         }
     }
 
-    /// If the query is not from a client, yields to the other tasks of this thread, so that they can record the
-    /// samples just published on the bus and update this node's holdings. A rule's query then sees the series that
-    /// the preceding recording rule has just published. Does nothing for a client's query.
-    pub(crate) async fn catch_up(&self) {
-        if self.caller.client().is_none() {
-            tokio::task::yield_now().await;
+    /// Sends samples of some series to the `output` channel, waiting while the channel is full.
+    pub(crate) async fn emit(&self, data: Vec<TieredSeries>) -> Result<(), Error> {
+        if data.is_empty() {
+            return Ok(());
         }
-    }
-
-    /// Sends some samples of one series to the `output` channel, waiting while the channel is full.
-    pub(crate) async fn emit(&self, data: TieredSeries) -> Result<(), Error> {
         let output = self.output.as_ref();
         let output = output.ok_or_else(|| invalid("it has samples that were not asked for"))?;
         let ended = |_| Error::Unavailable("the query has ended".into());

@@ -11,14 +11,16 @@
 //! - A node that fails or is late is reported, and does not fail the query.
 
 use crate::reading::context::evaluator::{Evaluator, TIMEOUT_MAX};
+use crate::reading::context::probes::guarded;
 use crate::reading::context::task::{Task, invalid};
 use crate::reading::merge::series::checked;
 use crate::reading::types::assignment::{Assignment, Work};
+use crate::reading::types::batch::Batch;
 use crate::reading::types::budget::{api_error, before};
 use crate::reading::types::limits::SILENCE_MAX;
 use crate::reading::types::outcome::{Combination, Outcome, Report};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::names::{INSTANCE, NO_INSTANCE};
@@ -45,9 +47,8 @@ const KEEPALIVE: Duration = Duration::from_secs(1);
 /// the evaluator's samples may then fall outside the query's windows. The measured difference includes the request's
 /// time in transit, so the limit is well above any normal network delay.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(15);
-/// The capacity, in messages, of the channel from the thread that reads samples to the task that consumes them.
-/// Without this buffer, the two threads would have to wake each other for every series, however short.
-pub(crate) const QUEUE_LENGTH: usize = 8;
+/// The capacity, in batches, of the channel from the thread that reads samples to the task that consumes them.
+pub(crate) const QUEUE_LENGTH: usize = 1;
 /// An evaluator splits a partial result into [`Progress::Piece`] messages of about this many bytes.
 const PIECE_BYTES: usize = 256 << 10;
 /// The most parts in a request. A query has at most 64 selectors, and `avg` needs two parts: a sum and a count.
@@ -141,7 +142,11 @@ impl Task {
                 [own] if own.node == self.evaluator.cx.host.id() => {
                     self.evaluate_locally(own.clone(), deadline).await
                 }
-                _ => self.ask(group, deadline).await,
+                _ => {
+                    let mut samples = Batch::default();
+                    let outcome = self.ask(group, deadline, &mut samples).await;
+                    self.emit(samples.take()).await.and(outcome)
+                }
             }
         };
         let timed_out = |_| Error::Unavailable("timed out".into());
@@ -150,11 +155,14 @@ impl Task {
 
     /// Sends the assignments in `group` to the group's first node, and returns that node's answer. PromQL results are
     /// returned only after the whole answer has arrived and been checked, so a truncated answer is never used. For a
-    /// read of samples, each message is instead passed to [`Task::emit`] as it arrives.
-    async fn ask(&self, group: &[Assignment], deadline: Instant) -> Result<Outcome, Error> {
-        if let Some(probes) = &self.probes {
-            probes.check(&self.evaluator.cx, group[0].node).await?;
-        }
+    /// read of samples, they are instead passed to [`Task::emit`] as they arrive, except for the last ones, which stay
+    /// in `samples`.
+    async fn ask(
+        &self,
+        group: &[Assignment],
+        deadline: Instant,
+        samples: &mut Batch,
+    ) -> Result<Outcome, Error> {
         let request = Assignments {
             work: Arc::clone(&self.work),
             source: self.source,
@@ -163,13 +171,23 @@ impl Task {
             timeout: deadline.saturating_duration_since(Instant::now()),
             sent: now(),
         };
-        let opening = self.evaluator.cx.peer_subscribe(group[0].node, &request);
-        let mut items = timeout(SILENCE_MAX, opening).await.map_err(silent)??;
+        let (cx, node) = (&self.evaluator.cx, group[0].node);
+        let opening = async {
+            let opening = cx.peer_subscribe(node, &request);
+            timeout(SILENCE_MAX, opening).await.map_err(silent)?
+        };
+        let mut items = guarded(self.probes.as_ref(), cx, node, opening).await?;
 
         let mut answer = self.combination(deadline);
         let mut instances = BTreeSet::new();
         let report = loop {
-            let item = timeout(SILENCE_MAX, items.next()).await.map_err(silent)?;
+            let item = match items.next().now_or_never() {
+                Some(item) => item,
+                None => {
+                    self.emit(samples.take()).await?;
+                    timeout(SILENCE_MAX, items.next()).await.map_err(silent)?
+                }
+            };
             match item.ok_or_else(|| invalid("it ends early"))?? {
                 Progress::Working => {}
                 Progress::Piece(index, piece) => {
@@ -190,7 +208,8 @@ impl Task {
                     if !group.iter().any(|one| one.instances.contains(target)) {
                         return Err(invalid(&format!("it has series of {target:?}")));
                     }
-                    self.emit(checked(data)).await?;
+                    self.emit(samples.push(checked(data)).unwrap_or_default())
+                        .await?;
                 }
                 Progress::Done(report) => break report,
             }
@@ -264,16 +283,19 @@ pub(crate) async fn serve(
     let batches = stream::unfold(Some((work, samples)), |state| async {
         let (mut work, mut samples) = state?;
         let progress = tokio::select! {
-            Some(data) = samples.recv() => Progress::Samples(data),
+            Some(batch) = samples.recv() => Vec::from_iter(batch.into_iter().map(Progress::Samples)),
             result = &mut work => {
-                let last = std::iter::from_fn(|| samples.try_recv().ok());
+                let last = std::iter::from_fn(|| samples.try_recv().ok()).flatten();
                 let last = Vec::from_iter(last.map(|data| Ok(Progress::Samples(data))));
                 let end = result.map_or_else(|error| stream::iter([Err(error)]).boxed(), send);
                 return Some((stream::iter(last).chain(end).boxed(), None));
             }
-            () = sleep(KEEPALIVE) => Progress::Working,
+            () = sleep(KEEPALIVE) => vec![Progress::Working],
         };
-        Some((stream::iter([Ok(progress)]).boxed(), Some((work, samples))))
+        Some((
+            stream::iter(progress).map(Ok).boxed(),
+            Some((work, samples)),
+        ))
     });
     Ok(batches.flatten().boxed())
 }

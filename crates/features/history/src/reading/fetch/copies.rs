@@ -2,7 +2,7 @@
 
 use super::archive;
 use super::portions::{self, Fetched, Portion};
-use super::read::{ReadTiers, Recording};
+use super::read::{self, ReadTiers, Recording};
 use crate::reading::context::probes::{HOLDER_PROBE_TIMEOUT, Probes};
 use crate::reading::context::scope::unanswered;
 use crate::reading::context::task::Task;
@@ -24,11 +24,11 @@ use peermon_api::archive::{ReadArchive, Reduction};
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_api::select::SELECTORS_MAX;
 use peermon_model::names::{SOURCE_LABEL, SOURCE_UP};
-use peermon_model::{LabelSet, NodeId, Principal, SeriesKey, Snapshot, Timestamp};
+use peermon_model::{LabelSet, NodeId, Principal, Series, SeriesKey, Snapshot, Timestamp};
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
 use peermon_storage::{PagesRead, TierQuery, TieredSeries};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -46,7 +46,7 @@ const ARCHIVE_SUMMARIES: Millis = 1000;
 /// The series that an evaluator has fetched from other stores for one portion of a read. If several stores sent
 /// copies of the same recording, those are merged.
 pub(crate) struct Copies<'a> {
-    series: BTreeMap<SeriesKey, Recordings>,
+    series: HashMap<SeriesKey, Recordings>,
     /// The recordings of each target's `up` series, which show when each node polled the target. The outer key is the
     /// instance, and the inner key is the target's remaining labels, such as `job`.
     polls: BTreeMap<String, BTreeMap<LabelSet, Recordings>>,
@@ -75,7 +75,7 @@ impl<'a> Copies<'a> {
         is_wanted: &'a dyn Fn(&SeriesKey) -> bool,
     ) -> Copies<'a> {
         Copies {
-            series: BTreeMap::new(),
+            series: HashMap::new(),
             polls: BTreeMap::new(),
             memory,
             archived_bytes: 0,
@@ -84,7 +84,7 @@ impl<'a> Copies<'a> {
     }
 
     /// Returns the fetched series, and the reservation that accounts for their memory.
-    pub(crate) fn into_parts(self) -> (BTreeMap<SeriesKey, Recordings>, Reservation) {
+    pub(crate) fn into_parts(self) -> (HashMap<SeriesKey, Recordings>, Reservation) {
         (self.series, self.memory)
     }
 
@@ -131,9 +131,13 @@ impl<'a> Copies<'a> {
         insert(recordings, recorder, up, &mut self.memory)
     }
 
-    /// Adds a recording of a series, and returns the name of the series' instance. Returns `None` if the recording is
+    /// Adds a recording of a series, and returns that series. Returns `None` if the recording is
     /// empty or `is_wanted` rejects the series. A target's `up` is passed to `add_polls` even if it is not wanted.
-    fn add(&mut self, recorder: Recorder, data: TieredSeries) -> Result<Option<String>, Error> {
+    fn add(
+        &mut self,
+        recorder: Recorder,
+        data: TieredSeries,
+    ) -> Result<Option<Arc<Series>>, Error> {
         let series = Arc::clone(&data.series);
         let key = &series.key;
         if data.is_empty() {
@@ -147,7 +151,7 @@ impl<'a> Copies<'a> {
         }
         let recordings = self.series.entry(key.clone()).or_default();
         insert(recordings, recorder, data, &mut self.memory)?;
-        Ok(Some(key.target.clone()))
+        Ok(Some(series))
     }
 }
 
@@ -313,7 +317,8 @@ impl<'a> Fetcher<'a> {
 
         let bytes_before = copies.memory.bytes();
         for data in task.accept_archive_answer(answer, failures, &mut self.report)? {
-            if let Some(instance) = copies.add(Recorder::Unknown, data)? {
+            if let Some(series) = copies.add(Recorder::Unknown, data)? {
+                let instance = series.key.target.clone();
                 let holders = self.report.covered.entry(instance).or_default();
                 holders.insert(archive::NAME.into());
             }
@@ -322,19 +327,19 @@ impl<'a> Fetcher<'a> {
         Ok(())
     }
 
+    /// Returns false if [`Fetcher::archive_times`] is empty whichever times the nodes have.
+    pub(crate) fn may_read_archive(&self, need: &Need) -> bool {
+        let mut failed = self.report.unanswered.iter();
+        archive::is_used(&self.task.evaluator.cx, self.task.source)
+            && failed.all(|entry| entry.node != archive::NAME)
+            && need.latest != Latest::Only
+            && !matches!(need.metrics, Metrics::Unarchived(_))
+    }
+
     /// Returns the period to read from the external store, which can be empty. If this node has recorded the
     /// instances (`is_holder`) and no store has failed, the period ends where the nodes have all series.
     pub(crate) async fn archive_times(&self, need: &Need, is_holder: bool) -> Range<Millis> {
-        let has_failed = self
-            .report
-            .unanswered
-            .iter()
-            .any(|entry| entry.node == archive::NAME);
-        if !archive::is_used(&self.task.evaluator.cx, self.task.source)
-            || has_failed
-            || need.latest == Latest::Only
-            || matches!(need.metrics, Metrics::Unarchived(_))
-        {
+        if !self.may_read_archive(need) {
             return 0..0;
         }
         let mut end = need.times.end() + 1;
@@ -473,10 +478,14 @@ impl<'a> Fetcher<'a> {
         let timed_out = |_| Error::Unavailable("timed out".into());
 
         let opening = async {
-            if holder.origin == Origin::Any {
-                self.probes.check(cx, holder.node).await?;
+            if holder.node == cx.host.id() {
+                return read::read_here(self.task.evaluator.clone(), request.clone()).await;
             }
-            cx.peer_subscribe(holder.node, request).await
+            let opening = cx.peer_subscribe(holder.node, request);
+            match holder.origin {
+                Origin::Any => self.probes.guard(cx, holder.node, opening).await,
+                Origin::Own => opening.await,
+            }
         };
         let opened = timeout_at(next_deadline(), opening).await;
         let mut items = opened.map_err(timed_out)??;
@@ -493,15 +502,17 @@ impl<'a> Fetcher<'a> {
                         mut data,
                     } = recording?;
                     pages.merge(pages_read.unwrap_or_default());
-                    if is_result {
-                        let series = Arc::make_mut(&mut data.series);
-                        series.producer =
-                            Some(Principal::UntrustedRule(series.key.metric.as_str().into()));
-                    } else if pusher.is_some() {
-                        Arc::make_mut(&mut data.series).producer = pusher;
+                    let rule = || Principal::UntrustedRule(data.series.key.metric.as_str().into());
+                    let producer = is_result.then(rule).or(pusher);
+                    if data.series.producer != producer {
+                        Arc::make_mut(&mut data.series).producer = producer;
                     }
                     let mut copies = copies.lock();
-                    instances.extend(copies.add(recorder, checked(data))?);
+                    if let Some(series) = copies.add(recorder, checked(data))?
+                        && !instances.contains(&series.key.target)
+                    {
+                        instances.insert(series.key.target.clone());
+                    }
                     copies.check_size()?;
                 }
                 None => return Ok(pages),

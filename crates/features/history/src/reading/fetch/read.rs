@@ -6,13 +6,13 @@ use crate::reading::merge::recordings::Recorder;
 use crate::reading::merge::runs;
 use crate::reading::merge::series::{summarise, transfer_width};
 use crate::reading::types::need::Latest;
-use crate::store::worker::Worker;
-use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT};
+use crate::store::worker::{HISTORY_OFF, READ_TIMEOUT, SLICE};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use peermon_api::archive::Shard;
 use peermon_api::query::{ReadWindow, WindowSeries};
 use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Principal};
+use peermon_platform::clock::instant;
 use peermon_promql::Millis;
 use peermon_runtime::Reservation;
 use peermon_runtime::{blocking, is_live, requester};
@@ -23,7 +23,14 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-type Pages = Stream<Vec<TieredSeries>>;
+/// Where the pages of a read are decoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Decoder {
+    /// On a worker thread, in the turn of the node that asks.
+    Worker(NodeId),
+    /// On the thread that polls the stream.
+    Caller,
+}
 
 /// Asks a node for its stored series, on behalf of an evaluator. The node sends rollups instead of samples if
 /// `query.resolution` allows that. The answer can have several items for one series, for example one per recorder.
@@ -63,6 +70,28 @@ pub(crate) struct Recording {
     pub(crate) data: TieredSeries,
 }
 
+impl Recording {
+    /// Describes `data` from the store of the node `owner`, as rollups of `width` unless that is zero.
+    fn new(mut data: TieredSeries, owner: NodeId, width: Millis) -> Recording {
+        let recorder = match data.series.producer {
+            Some(Principal::Peer(author)) => Recorder::of(&data, author),
+            _ => Recorder::of(&data, owner),
+        };
+        data.import = None;
+        let producer = data.recorded_producer.take();
+        Recording {
+            recorder,
+            is_result: matches!(
+                producer,
+                Some(Principal::Rule(_) | Principal::UntrustedRule(_))
+            ),
+            pusher: producer.filter(Principal::pushes),
+            pages_read: None,
+            data: summarise(data, width),
+        }
+    }
+}
+
 impl Subscribe for ReadTiers {
     type Item = Recording;
     const ROUTE: Route = Route::peer_binary("history/tiers")
@@ -73,6 +102,22 @@ impl Subscribe for ReadTiers {
 pub(crate) async fn serve_tiers(
     evaluator: Evaluator,
     from: NodeId,
+    request: ReadTiers,
+) -> Result<Stream<Recording>, Error> {
+    read_tiers(evaluator, Decoder::Worker(from), request).await
+}
+
+/// Answers a request of an evaluation on this node, without encoding anything. Polling the stream blocks.
+pub(super) async fn read_here(
+    evaluator: Evaluator,
+    request: ReadTiers,
+) -> Result<Stream<Recording>, Error> {
+    read_tiers(evaluator, Decoder::Caller, request).await
+}
+
+async fn read_tiers(
+    evaluator: Evaluator,
+    decoder: Decoder,
     ReadTiers {
         query,
         latest,
@@ -84,35 +129,26 @@ pub(crate) async fn serve_tiers(
 ) -> Result<Stream<Recording>, Error> {
     let me = evaluator.cx.host.id();
     let width = transfer_width(query.resolution);
-    let mut pages_read = None;
-    let pages = if evaluator.worker.is_enabled() && latest != Latest::Only {
-        let has_replicas = query.filter.replicas;
-        let cursor = TierCursor::new(query, move |key| shard.contains(key) || runs::is_polls(key));
-        let mut cursor = cursor.with_hours_within(hours_within).after(earlier);
-        if let Some(missing) = missing.filter(|_| has_replicas) {
-            cursor = cursor.of_logs(needed_copies(&evaluator, missing));
-        }
-        let cursor = start_read(&evaluator.worker, from, cursor).await?;
-        pages_read = has_replicas.then(|| cursor.pages_read(me));
-        store_pages(&evaluator, from, cursor)
-    } else if latest == Latest::Never {
-        stream::empty().boxed()
-    } else {
-        latest_page(&evaluator, query)
+    let convert = move |page: Vec<TieredSeries>| {
+        Vec::from_iter(page.into_iter().map(|data| Recording::new(data, me, width)))
     };
-    let recordings = send(evaluator, from, pages, move |data| Recording {
-        recorder: match data.series.producer {
-            Some(Principal::Peer(author)) => Recorder::of(&data, author),
-            _ => Recorder::of(&data, me),
-        },
-        is_result: matches!(
-            data.recorded_producer,
-            Some(Principal::Rule(_) | Principal::UntrustedRule(_))
-        ),
-        pusher: data.recorded_producer.clone().filter(Principal::pushes),
-        pages_read: None,
-        data: summarise(data, width),
-    });
+    if !evaluator.worker.is_enabled() || latest == Latest::Only {
+        return Ok(match latest {
+            Latest::Never => stream::empty().boxed(),
+            _ => latest_items(&evaluator, decoder, query, convert),
+        });
+    }
+
+    let has_replicas = query.filter.replicas;
+    let cursor = TierCursor::new(query, move |key| shard.contains(key) || runs::is_polls(key));
+    let mut cursor = cursor.with_hours_within(hours_within).after(earlier);
+    if let Some(missing) = missing.filter(|_| has_replicas) {
+        cursor = cursor.of_logs(needed_copies(&evaluator, missing));
+    }
+    let cursor = start_read(&evaluator, decoder, cursor).await?;
+    let mut pages_read = has_replicas.then(|| cursor.pages_read(me));
+    let memory = decoder.reservation(&evaluator);
+    let recordings = stored_items(evaluator, decoder, cursor, memory, convert);
     let describe = move |recording| Recording {
         pages_read: pages_read.take(),
         ..recording
@@ -142,8 +178,7 @@ pub(crate) async fn serve_window(
     if !evaluator.worker.is_enabled() {
         return Err(Error::NotFound(HISTORY_OFF.into()));
     }
-    // Yield, so that the recorder task can pass the samples just published on the bus to the store before it is read.
-    tokio::task::yield_now().await;
+    evaluator.catch_up().await;
     let query = TierQuery {
         filter: SeriesFilter {
             selectors: vec![request.selector],
@@ -155,12 +190,7 @@ pub(crate) async fn serve_window(
     };
     let times = query.times.clone();
     let only = request.samples_only_of;
-    let reader = evaluator.clone();
-    let pages = stream::once(async move {
-        let cursor = start_read(&reader.worker, from, TierCursor::new(query, |_| true)).await?;
-        Ok::<_, Error>(store_pages(&reader, from, cursor))
-    });
-    let pages = pages.try_flatten().map_ok(move |page| {
+    let convert = move |page: Vec<TieredSeries>| {
         let all = runs::by_series(page).filter_map(|mut logged| {
             if only
                 .as_ref()
@@ -176,9 +206,15 @@ pub(crate) async fn serve_window(
                 .unwrap_or_else(|| TieredSeries::new(logged.series));
             Some(imported::combine(imported, own, &times)).filter(|data| !data.is_empty())
         });
-        all.collect()
+        Vec::from_iter(all.map(window_series))
+    };
+    let decoder = Decoder::Worker(from);
+    let memory = decoder.reservation(&evaluator);
+    let items = stream::once(async move {
+        let cursor = start_read(&evaluator, decoder, TierCursor::new(query, |_| true)).await?;
+        Ok::<_, Error>(stored_items(evaluator, decoder, cursor, memory, convert))
     });
-    Ok(send(evaluator, from, pages.boxed(), window_series))
+    Ok(items.try_flatten().boxed())
 }
 
 pub(crate) fn window_series(data: TieredSeries) -> WindowSeries {
@@ -190,68 +226,113 @@ pub(crate) fn window_series(data: TieredSeries) -> WindowSeries {
     }
 }
 
-/// Returns a stream of the series in `pages`, each passed through `convert`, as the answer to `peer`. Only one page
-/// is in memory at a time, and that memory is charged to `peer`.
-fn send<T: Send + 'static>(
-    evaluator: Evaluator,
-    peer: NodeId,
-    pages: Pages,
-    convert: impl Fn(TieredSeries) -> T + Copy + Send + 'static,
-) -> Stream<T> {
-    let owner = requester(peer);
-    let items = pages.and_then(move |page| {
-        let mut memory = evaluator.cx.memory.for_request(&owner);
-        async move {
-            memory.grow(page.iter().map(TieredSeries::memory_bytes).sum())?;
-            let items = blocking(move || Vec::from_iter(page.into_iter().map(convert))).await?;
-            Ok(stream::iter(items).map(move |item| {
-                let _memory = &memory;
-                Ok(item)
-            }))
+impl Decoder {
+    fn asker(self, evaluator: &Evaluator) -> NodeId {
+        match self {
+            Decoder::Worker(node) => node,
+            Decoder::Caller => evaluator.cx.host.id(),
         }
-    });
-    items.try_flatten().boxed()
+    }
+
+    /// Returns an empty reservation for whoever has asked. Call it before the handler returns.
+    fn reservation(self, evaluator: &Evaluator) -> Reservation {
+        evaluator
+            .cx
+            .memory
+            .for_request(&requester(self.asker(evaluator)))
+    }
+
+    async fn run<T: Send + 'static>(
+        self,
+        evaluator: &Evaluator,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let Decoder::Worker(node) = self else {
+            // The caller's other reads, its deadline and its cancellation get their turn.
+            tokio::task::yield_now().await;
+            return Ok(work());
+        };
+        let _turn = evaluator.worker.turn(node).await;
+        blocking(work).await
+    }
 }
 
 async fn start_read(
-    worker: &Worker,
-    peer: NodeId,
+    evaluator: &Evaluator,
+    decoder: Decoder,
     cursor: TierCursor,
 ) -> Result<TierCursor, Error> {
-    let _turn = worker.turn(peer).await;
-    worker.start_read(cursor).await
+    let _turn = evaluator.worker.turn(decoder.asker(evaluator)).await;
+    evaluator.worker.start_read(cursor).await
 }
 
-/// Returns the series of a read that has been started.
-fn store_pages(evaluator: &Evaluator, peer: NodeId, cursor: TierCursor) -> Pages {
-    let memory = evaluator.cx.memory.for_request(&requester(peer));
-    let worker = evaluator.worker.clone();
-    let next = move |state| next_page(worker.clone(), peer, state);
-    stream::try_unfold((cursor, memory), next).boxed()
+/// Returns the series of a read that has been started, passed through `convert` one page at a time. Only that page is
+/// in memory, and it is charged to `memory`.
+fn stored_items<T: Send + 'static>(
+    evaluator: Evaluator,
+    decoder: Decoder,
+    cursor: TierCursor,
+    memory: Reservation,
+    convert: impl Fn(Vec<TieredSeries>) -> Vec<T> + Send + 'static,
+) -> Stream<T> {
+    let pages = stream::try_unfold(
+        (cursor, convert, memory),
+        move |(mut cursor, convert, mut memory)| {
+            let evaluator = evaluator.clone();
+            async move {
+                if cursor.is_done() {
+                    return Ok(None);
+                }
+                let read = move || {
+                    let page = cursor.read(instant() + SLICE)?;
+                    let bytes = bytes_of(&page) + cursor.memory_bytes();
+                    Ok((convert(page), bytes, cursor, convert))
+                };
+                let (items, bytes, cursor, convert) = match decoder.run(&evaluator, read).await? {
+                    Ok(result) => result,
+                    Err(error) => {
+                        return evaluator
+                            .worker
+                            .handle_failed_read::<()>(error)
+                            .await
+                            .map(|()| None);
+                    }
+                };
+                memory.resize(bytes)?;
+                let items = stream::iter(items).map(Ok::<_, Error>);
+                Ok(Some((items, (cursor, convert, memory))))
+            }
+        },
+    );
+    pages.try_flatten().boxed()
 }
 
-async fn next_page(
-    worker: Worker,
-    peer: NodeId,
-    (cursor, mut memory): (TierCursor, Reservation),
-) -> Result<Option<(Vec<TieredSeries>, (TierCursor, Reservation))>, Error> {
-    if cursor.is_done() {
-        return Ok(None);
-    }
-    let _turn = worker.turn(peer).await;
-    let (page, cursor) = worker.read_page(cursor).await?;
-    memory.resize(cursor.memory_bytes())?;
-    Ok(Some((page, (cursor, memory))))
-}
-
-fn latest_page(evaluator: &Evaluator, query: TierQuery) -> Pages {
+/// Like [`stored_items`], for the latest samples on the bus.
+fn latest_items<T: Send + 'static>(
+    evaluator: &Evaluator,
+    decoder: Decoder,
+    query: TierQuery,
+    convert: impl Fn(Vec<TieredSeries>) -> Vec<T> + Send + 'static,
+) -> Stream<T> {
     let bus = Arc::clone(&evaluator.cx.bus);
-    let page = blocking(move || {
+    let mut memory = decoder.reservation(evaluator);
+    let read = move || {
         let mut points = bus.select(&query.filter.selectors);
         points.retain(|point| query.filter.matches(&point.series.key));
-        Vec::from_iter(points.into_iter().map(from_point))
-    });
-    stream::once(page).boxed()
+        let page = Vec::from_iter(points.into_iter().map(from_point));
+        memory.grow(bytes_of(&page))?;
+        Ok::<_, Error>(stream::iter(convert(page)).map(move |item| {
+            let _memory = &memory;
+            Ok(item)
+        }))
+    };
+    stream::once(async { blocking(read).await? })
+        .try_flatten()
+        .boxed()
+}
+
+fn bytes_of(page: &[TieredSeries]) -> usize {
+    page.iter().map(TieredSeries::memory_bytes).sum()
 }
 
 fn from_point(point: Point) -> TieredSeries {

@@ -82,6 +82,16 @@ impl Lost {
         }
     }
 
+    /// Returns whether no member of the evaluation is lost or lacks the log of a former installation.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.since.is_empty() && self.gaps.is_empty()
+    }
+
+    /// Returns whether any member of the cluster is not running.
+    pub(crate) fn is_any_node_down(&self) -> bool {
+        self.table.nodes.iter().any(|node| !node.state.is_live())
+    }
+
     /// Lists the descriptions, without samples, of the `up` series of the lost members, except those in `without_up`.
     pub(crate) fn up_series(&self) -> impl Iterator<Item = Arc<Series>> {
         let names = self
@@ -146,7 +156,7 @@ impl Lost {
     /// Example: a rule runs every minute, its last known result is from 10:00, and its recorder was `lost_at`
     /// 10:04. The series then ends at 10:01.
     pub(crate) fn end_partial_result(&self, data: &mut TieredSeries, lost_at: Option<Millis>) {
-        if !is_result(&data.series) || self.table.nodes.iter().all(|node| node.state.is_live()) {
+        if !is_result(&data.series) || !self.is_any_node_down() {
             return;
         }
 

@@ -336,9 +336,12 @@ fn split_by_polls(
         return (None, Some(data));
     }
 
-    let values = data.buckets().filter(|(_, bucket)| !bucket.is_end());
-    let values = Vec::from_iter(values.map(|(width, b)| (b.time, width, is_poll(polls, b.time))));
-    if !values.is_empty() && values.iter().all(|(_, _, is_poll)| !is_poll) {
+    let values = || data.buckets().filter(|(_, bucket)| !bucket.is_end());
+    if values().all(|(_, bucket)| is_poll(polls, bucket.time)) {
+        return (Some(data), None);
+    }
+    let values = Vec::from_iter(values().map(|(width, b)| (b.time, width, is_poll(polls, b.time))));
+    if values.iter().all(|(_, _, is_poll)| !is_poll) {
         return (None, Some(data));
     }
 

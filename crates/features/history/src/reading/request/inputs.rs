@@ -63,11 +63,14 @@ pub(super) async fn serve(
             biased;
             Some(data) = receiver.recv() => data,
             end = &mut read => {
-                let queued = std::iter::from_fn(|| receiver.try_recv().ok());
+                let queued = std::iter::from_fn(|| receiver.try_recv().ok()).flatten();
                 return Some((queued.map(part).map(Ok).chain([end]).collect(), None));
             }
         };
-        Some((vec![Ok(part(data))], Some((read, receiver))))
+        Some((
+            Vec::from_iter(data.into_iter().map(part).map(Ok)),
+            Some((read, receiver)),
+        ))
     });
     Ok(batches.flat_map(stream::iter).boxed())
 }

@@ -346,7 +346,8 @@ pub(super) async fn serve_node(
     from: NodeId,
     request: ListNode,
 ) -> Result<Vec<(Entry, Option<MetricMetadata>)>, Error> {
-    let Evaluator { cx, worker, .. } = &evaluator;
+    let (cx, worker) = (&evaluator.cx, &evaluator.worker);
+    evaluator.catch_up().await;
     let _slot = evaluator.evaluations.acquire(&requester(from)).await;
     let mut lister = Lister::new(cx, from, request);
 

@@ -8,6 +8,7 @@ use crate::reading::assign::distribute::distribute;
 use crate::reading::context::evaluator::TIMEOUT_MAX;
 use crate::reading::context::scope::{Scope, time_range};
 use crate::reading::context::task::Task;
+use crate::reading::evaluate::dispatch::QUEUE_LENGTH;
 use crate::reading::types::assignment::Work;
 use crate::reading::types::outcome::Report;
 use crate::reading::types::window::{SampleRead, Window};
@@ -127,7 +128,9 @@ pub(crate) struct Scan {
     pub(crate) unanswered: Vec<UnansweredNode>,
     /// The period for which the stores lack samples, which is known from the same moment.
     pub(crate) gap: Option<HistoryGap>,
-    parts: mpsc::Receiver<TieredSeries>,
+    batches: mpsc::Receiver<Vec<TieredSeries>>,
+    /// What remains of the last batch.
+    parts: std::vec::IntoIter<TieredSeries>,
     task: Option<AbortOnDropHandle<Result<Report, Error>>>,
     /// For each series, the timestamp of the last sample that [`Scan::next`] has returned. The key is a hash of the
     /// series' key. `without_repeats` uses this to drop samples that arrive twice.
@@ -158,7 +161,7 @@ impl Scan {
             window,
             stored_only: scope.stored_only,
         };
-        let (sender, parts) = mpsc::channel(1);
+        let (sender, batches) = mpsc::channel(QUEUE_LENGTH);
         let task = Task {
             output: Some(sender),
             ..Task::new(scope, Work::Samples(read))
@@ -173,7 +176,8 @@ impl Scan {
         Ok(Scan {
             unanswered: Vec::new(),
             gap: None,
-            parts,
+            batches,
+            parts: Default::default(),
             task: (!is_empty)
                 .then(|| AbortOnDropHandle::new(peermon_platform::spawn(Box::pin(work)))),
             positions: HashMap::new(),
@@ -185,9 +189,15 @@ impl Scan {
     /// Returns the next chunk of samples of one series, or `None` at the end of the read. Chunks of different series
     /// can be interleaved, but those of one series come in order of time, and no sample comes twice.
     pub(crate) async fn next(&mut self) -> Result<Option<TieredSeries>, Error> {
-        while let Some(part) = self.parts.recv().await {
-            if let Some(part) = self.without_repeats(part)? {
-                return Ok(Some(part));
+        loop {
+            while let Some(part) = self.parts.next() {
+                if let Some(part) = self.without_repeats(part)? {
+                    return Ok(Some(part));
+                }
+            }
+            match self.batches.recv().await {
+                Some(batch) => self.parts = batch.into_iter(),
+                None => break,
             }
         }
         if let Some(task) = self.task.take() {

@@ -1,6 +1,7 @@
 //! The types and constants that the stages pass to each other. They depend on no stage.
 
 pub(crate) mod assignment;
+pub(crate) mod batch;
 pub(crate) mod budget;
 pub(crate) mod downtime;
 pub(crate) mod label_changes;

@@ -191,6 +191,11 @@ impl Need {
         matches!(self.latest, Latest::Also | Latest::Only)
     }
 
+    /// Returns whether it can select the `up` of a member, which has values even where no store has a sample.
+    pub(crate) fn reads_up_of_members(&self) -> bool {
+        self.selectors.iter().any(matches_up_of_members)
+    }
+
     pub(crate) fn selects_instance(&self, name: &str) -> bool {
         let value = if name == NO_INSTANCE { "" } else { name };
         self.selectors
@@ -214,13 +219,17 @@ pub(crate) fn reduction_to_buckets(width: Millis) -> Reduction {
     }
 }
 
+fn matches_up_of_members(selector: &Selector) -> bool {
+    selector.matches_name(UP) && selector.matches_label(JOB, NODE_JOB)
+}
+
 /// Returns the period in which hourly rollups are enough, if `read` is for a long `min_over_time` or
 /// `max_over_time`.
 fn extremes_period(read: &Read) -> Option<RangeInclusive<Millis>> {
     let (start, end) = read.extremes_within?;
     // Use no hourly rollups if the selector can match a member's `up`. Its zeros are not stored: `merge::lost`
     // derives them from the gaps between samples. A rollup would hide such a gap, and the minimum would wrongly be 1.
-    if read.selector.matches_name(UP) && read.selector.matches_label(JOB, NODE_JOB) {
+    if matches_up_of_members(&read.selector) {
         return None;
     }
     (end - start >= EXTREMES_PERIOD_MIN + 2 * EXTREMES_EDGE)

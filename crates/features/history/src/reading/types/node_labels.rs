@@ -11,7 +11,7 @@ use peermon_storage::TieredSeries;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The labels that queries attach to the series of members.
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct NodeLabels {
     by_instance: BTreeMap<String, LabelSet>,
     /// The labels that instances had before, each with the time until which it had them, oldest first.
@@ -79,6 +79,11 @@ impl NodeLabels {
         self.by_instance
             .retain(|name, _| !former.contains_key(name));
         self.by_instance
+    }
+
+    /// Returns whether any of the members has had other labels.
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.former.is_empty()
     }
 
     /// Returns whether any of the members has this label.

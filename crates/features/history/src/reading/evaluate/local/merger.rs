@@ -53,6 +53,7 @@ impl<'a, 's> Merger<'a, 's> {
             let start = async { Ok(evaluator.store_start().await.of_host) };
             own_start = Some(storage.budget.wait(start)?);
             missing_up.push(own_up);
+            storage.forbid_keeping();
         }
         Ok(Merger {
             storage,
@@ -84,6 +85,9 @@ impl<'a, 's> Merger<'a, 's> {
         let own = with_point(own, point);
         if own.is_none() && others.is_empty() {
             return None;
+        }
+        if usize::from(own.is_some()) + others.len() > 1 {
+            storage.forbid_keeping();
         }
         let is_about_this_node = key.target == self.own_name;
         if let Some(own) = &own

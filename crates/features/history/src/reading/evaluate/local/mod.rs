@@ -1,11 +1,12 @@
 //! Carries out an assignment on this node, using the series in the local store and those fetched from other stores.
 //!
 //! [`portions`] reads the series, [`merger`] joins the recordings of each, [`outages`] ends them where their member was down, and
-//! [`report`] says what was missing.
+//! [`report`] says what was missing. [`refresh`] reuses the steps of an earlier result.
 
 mod merger;
 mod outages;
 mod portions;
+mod refresh;
 mod report;
 
 use super::former;
@@ -15,7 +16,8 @@ use crate::reading::fetch::copies::Fetcher;
 use crate::reading::merge::lost::{self, Lost};
 use crate::reading::merge::series::to_stored;
 use crate::reading::types::assignment::{Assignment, Work};
-use crate::reading::types::budget::QueryBudget;
+use crate::reading::types::batch::Batch;
+use crate::reading::types::budget::{QueryBudget, api_error};
 use crate::reading::types::downtime::Gaps;
 use crate::reading::types::need::{self, Need};
 use crate::reading::types::node_labels::NodeLabels;
@@ -27,7 +29,7 @@ use peermon_api::history::HistorySource;
 use peermon_model::{Selector, SeriesKey, Timestamp};
 use peermon_promql::{self as promql, Detail, Millis, Partial, Read, Storage, Visitor};
 use peermon_runtime::now;
-use peermon_storage::{Damage, TieredSeries};
+use peermon_storage::{Damage, TierCursor, TieredSeries};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -50,7 +52,8 @@ impl Task {
             Work::Parts(_) => &self.evaluator.evaluations,
             Work::Samples(_) | Work::Inputs(_) => &self.evaluator.scans,
         };
-        let gaps = self.find_gaps(&assignment).await;
+        let needs = self.work.needs().map_err(api_error)?;
+        let gaps = self.find_gaps(&assignment, &needs).await;
         let slot = slots.acquire(&self.caller).await;
         let budget = self.budget(deadline);
         self.evaluator.cx.count("query.assignments", 1);
@@ -63,7 +66,7 @@ impl Task {
         // each is either in the store when the evaluation reads it, or arrives in `batches`.
         let cx = &self.evaluator.cx;
         let batches = is_shareable(self, &assignment).then(|| cx.bus.subscribe());
-        self.catch_up().await;
+        self.evaluator.catch_up().await;
         let waiting = match self
             .evaluator
             .results
@@ -77,7 +80,7 @@ impl Task {
         let task = self.clone();
         let work = move |budget: &QueryBudget| {
             let _slot = slot;
-            let mut storage = NodeStorage::new(&task, &assignment, budget);
+            let mut storage = NodeStorage::new(&task, &assignment, &needs, budget);
             storage.lost.gaps = gaps;
             let outcome = Outcome {
                 partials: storage.work()?,
@@ -90,10 +93,9 @@ impl Task {
         budget.run(work).await
     }
 
-    async fn find_gaps(&self, assignment: &Assignment) -> Gaps {
-        let mut needs = self.work.needs().unwrap_or_default();
-        needs.retain(|need| !need.is_present() && self.source != HistorySource::Archive);
-        if needs.is_empty() {
+    async fn find_gaps(&self, assignment: &Assignment, needs: &[Need]) -> Gaps {
+        let needs = needs.iter().filter(|need| !need.is_present());
+        if needs.clone().next().is_none() || self.source == HistorySource::Archive {
             return Gaps::new();
         }
         let holders = assignment
@@ -105,7 +107,7 @@ impl Task {
         former::find_gaps(
             &self.evaluator.cx,
             &assignment.instances,
-            span(&needs),
+            span(needs),
             holders,
         )
         .await
@@ -131,6 +133,8 @@ fn is_shareable(task: &Task, assignment: &Assignment) -> bool {
 struct NodeStorage<'a> {
     task: &'a Task,
     assignment: &'a Assignment,
+    /// What all of the task's work reads.
+    needs: &'a [Need],
     budget: &'a QueryBudget,
     wanted: Arc<Wanted>,
     lost: Lost,
@@ -139,6 +143,8 @@ struct NodeStorage<'a> {
     damage: Damage,
     fetcher: RefCell<Fetcher<'a>>,
     metrics: RefCell<BTreeSet<String>>,
+    unsent: RefCell<Batch>,
+    trace: RefCell<Option<refresh::Trace>>,
 }
 
 /// The instances of an assignment, and the node labels needed to match selectors against their series.
@@ -160,7 +166,12 @@ struct Found {
 type Visit<'a, T> = dyn FnMut(T) -> Result<(), promql::Error> + 'a;
 
 impl<'a> NodeStorage<'a> {
-    fn new(task: &'a Task, assignment: &'a Assignment, budget: &'a QueryBudget) -> Self {
+    fn new(
+        task: &'a Task,
+        assignment: &'a Assignment,
+        needs: &'a [Need],
+        budget: &'a QueryBudget,
+    ) -> Self {
         let instances = assignment.instances.clone();
         let table = task.evaluator.cx.host.table();
         let has_labels = !task.work.ignores_daemons();
@@ -168,10 +179,7 @@ impl<'a> NodeStorage<'a> {
         let labels = match &*task.work {
             // A rule keeps these samples, and attaches the present labels to them.
             Work::Inputs(_) => NodeLabels::new(&table, is_wanted),
-            work => {
-                let start = need::since(&work.needs().unwrap_or_default());
-                NodeLabels::since(&task.evaluator.cx, &table, start, is_wanted)
-            }
+            _ => NodeLabels::since(&task.evaluator.cx, &table, need::since(needs), is_wanted),
         };
         let labels = match task.has_nodes {
             true => labels,
@@ -183,8 +191,11 @@ impl<'a> NodeStorage<'a> {
             wanted: Arc::new(Wanted { instances, labels }),
             damage: task.evaluator.worker.damage(),
             metrics: RefCell::default(),
+            unsent: RefCell::default(),
+            trace: RefCell::default(),
             task,
             assignment,
+            needs,
             budget,
         }
     }
@@ -193,17 +204,20 @@ impl<'a> NodeStorage<'a> {
     /// a read of samples, sends the samples to the task's `output` channel and returns an empty list.
     fn work(&self) -> Result<Vec<Partial>, promql::Error> {
         match &*self.task.work {
-            Work::Parts(parts) => parts
-                .iter()
-                .map(|part| part.evaluate(self, self.budget))
-                .collect::<Result<_, _>>()
-                .map_err(|error| self.with_period(error)),
-            Work::Samples(read) => self.send_samples(read).map(|()| Vec::new()),
+            Work::Parts(parts) => {
+                let partials = parts.iter().map(|part| self.evaluate_part(part));
+                return partials
+                    .collect::<Result<_, _>>()
+                    .map_err(|error| self.with_period(error));
+            }
+            Work::Samples(read) => self.send_samples(read)?,
             Work::Inputs(read) => {
                 self.visit(&Need::of_inputs(read), &mut |found| self.send(&found.data))?;
-                Ok(Vec::new())
             }
         }
+        self.budget
+            .wait(self.task.emit(self.unsent.take().take()))?;
+        Ok(Vec::new())
     }
 
     /// Tells a query that has read nothing but rollups since when this node has samples.
@@ -218,7 +232,7 @@ impl<'a> NodeStorage<'a> {
             let oldest =
                 raw.map(|raw| now().as_millis() - (raw.achieved_seconds * 1000.0) as Millis);
             // The oldest samples in the store can be those of other series.
-            let read = span(&self.task.work.needs().unwrap_or_default());
+            let read = span(self.needs.iter());
             *since = oldest.filter(|oldest| *oldest >= read.end);
         }
         error
@@ -260,7 +274,17 @@ impl<'a> NodeStorage<'a> {
     }
 
     fn send(&self, data: &TieredSeries) -> Result<(), promql::Error> {
-        messages(data).try_for_each(|message| self.budget.wait(self.task.emit(message)))
+        let mut full = messages(data).filter_map(|message| self.unsent.borrow_mut().push(message));
+        full.try_for_each(|batch| self.budget.wait(self.task.emit(batch)))
+    }
+
+    /// Gives a read the pages that the store has now.
+    fn start_read(&self, cursor: TierCursor) -> Result<TierCursor, promql::Error> {
+        let worker = &self.task.evaluator.worker;
+        if let Some(store) = worker.idle_store() {
+            return Ok(store.start_read(cursor));
+        }
+        self.wait_for_store(worker.start_read(cursor))
     }
 
     /// Blocks until `job`, which runs on the store's thread, has finished. The job first waits for the asking node's
@@ -302,7 +326,9 @@ impl Storage for NodeStorage<'_> {
             let may_have_outage =
                 shows_outages && !is_current && self.may_have_outage(&found, &need);
             let mut data = found.data;
+            self.trace_series(&need, &data);
             if may_have_outage {
+                self.forbid_keeping();
                 if outages.is_none() {
                     outages = Some(self.find_outages(&need)?);
                 }
@@ -337,9 +363,9 @@ impl Wanted {
 }
 
 /// Returns the period that covers all `needs`, without the lookback of instant selectors.
-fn span(needs: &[Need]) -> Range<Millis> {
-    let starts = needs.iter().map(|need| need.first);
-    let ends = needs.iter().map(|need| need.times.end().saturating_add(1));
+fn span<'a>(needs: impl Iterator<Item = &'a Need> + Clone) -> Range<Millis> {
+    let starts = needs.clone().map(|need| need.first);
+    let ends = needs.map(|need| need.times.end().saturating_add(1));
     starts.min().unwrap_or(0)..ends.max().unwrap_or(0)
 }
 

@@ -30,6 +30,9 @@ const READ_SLICE: Duration = Duration::from_millis(5);
 /// If the period read from the external store is at most this long, its samples are never replaced by summaries to
 /// save memory. For a longer period, summaries may be read if there are too many samples.
 const EXACT_ARCHIVE_SPAN_MAX: Millis = 72 * HOUR;
+/// The first portion of a selector of many metrics is this many times smaller, because one that is too large is
+/// fetched in vain.
+const MANY_METRICS_FACTOR: Millis = 16;
 
 impl NodeStorage<'_> {
     /// Calls `visit` once for each series that `need` selects, after merging all recordings and copies of that
@@ -97,20 +100,27 @@ impl NodeStorage<'_> {
         need: &Need,
         instances: &BTreeSet<String>,
     ) -> Result<Portions, promql::Error> {
-        let overflow = match self.archive_span(need)? {
+        let archive_span = self.archive_span(need)?;
+        let overflow = match archive_span {
             0 => Overflow::Shard,
             _ if !need.accepts_summaries => Overflow::Fail,
             span if span > EXACT_ARCHIVE_SPAN_MAX => Overflow::Summarise,
             _ => Overflow::Shard,
         };
         let selected = instances.iter().filter(|name| need.selects_instance(name));
-        let span = need.detailed_span() + 2 * runs::MARGIN;
+        let mut span = need.detailed_span() + 2 * runs::MARGIN;
+        if archive_span == 0 && need.selectors.iter().any(|one| one.name().is_none()) {
+            span = span.saturating_mul(MANY_METRICS_FACTOR);
+        }
         Ok(Portions::new(selected.cloned().collect(), span, overflow))
     }
 
     /// Returns how many milliseconds of the range of `need` must be read from the external store, or 0 if none.
     fn archive_span(&self, need: &Need) -> Result<Millis, promql::Error> {
         let fetcher = self.fetcher.borrow();
+        if !fetcher.may_read_archive(need) {
+            return Ok(0);
+        }
         let times = fetcher.archive_times(need, self.assignment.is_recorder);
         let times = self.budget.wait(async { Ok(times.await) })?;
         Ok((times.end - times.start).max(0))
@@ -218,13 +228,16 @@ impl NodeStorage<'_> {
         if self.has_store(need) {
             self.scan(need, self.cursor(need, portion, query), &mut |logged| {
                 let key = &logged.series.key;
-                let mut others = copies.remove(key).unwrap_or_default();
+                let found = (!copies.is_empty()).then(|| copies.remove(key));
+                let mut others = found.flatten().unwrap_or_default();
                 for (import, data) in logged.imports {
                     add_recording(&mut others, import, data);
                 }
                 emit(key, logged.own, others)
             })?;
         }
+        let mut copies = Vec::from_iter(copies);
+        copies.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         for (key, recordings) in copies {
             emit(&key, None, recordings)?;
         }
@@ -271,6 +284,9 @@ impl NodeStorage<'_> {
         let mut copies = Copies::new(self.reservation(), is_wanted);
         let deadline = before(self.budget.deadline(), FETCH_SHARE);
         let mut fetcher = self.fetcher.borrow_mut();
+        if !fetcher.has_holders() && !fetcher.may_read_archive(need) {
+            return Ok(copies);
+        }
         self.budget.wait(fetcher.fetch(
             need,
             query,
@@ -334,7 +350,8 @@ impl NodeStorage<'_> {
         let mut memory = self.reservation();
         let worker = &self.task.evaluator.worker;
         let cursor = cursor.with_hours_within(need.hours_within.clone());
-        let mut cursor = self.wait_for_store(worker.start_read(cursor))?;
+        let mut cursor = self.start_read(cursor)?;
+        self.trace_pages(&cursor);
         while !cursor.is_done() {
             self.budget.check()?;
             let page = match cursor.read(instant() + READ_SLICE) {

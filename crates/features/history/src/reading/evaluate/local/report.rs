@@ -19,12 +19,12 @@ impl NodeStorage<'_> {
     /// Returns the report of the evaluation, which says what data was missing. If the assignment asks for a survey,
     /// also carries out the survey and adds its result to the report.
     pub(super) fn finish(self) -> Result<Report, promql::Error> {
-        let needs = self.task.work.needs()?;
+        let needs = self.needs;
         let survey = self.assignment.survey;
-        let found = survey.map(|origin| self.survey(&needs, origin));
+        let found = survey.map(|origin| self.survey(needs, origin));
         let found = found.transpose()?.unwrap_or_default();
 
-        let is_damaged = self.is_damaged(&needs)?;
+        let is_damaged = self.is_damaged(needs)?;
 
         let evaluator = &self.task.evaluator;
         let mut report = self.fetcher.into_inner().into_report();
@@ -45,7 +45,7 @@ impl NodeStorage<'_> {
         if is_needed && is_damaged {
             report.add_unanswered(unanswered(&evaluator.cx.host.name(), DAMAGED.into()));
         }
-        let times = span(&needs);
+        let times = span(needs.iter());
         for (name, gaps) in self.lost.gaps {
             let mut entry = unanswered(&name, "it was re-imaged".into());
             entry.unknown = gaps
