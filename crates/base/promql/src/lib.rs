@@ -52,7 +52,7 @@ mod value_type;
 pub use answer::{Answer, Notes, Reading, Series, Value};
 pub use ast::function_names;
 pub use budget::{Budget, FixedBudget};
-pub use buffer::Buffer;
+pub use buffer::{Buffer, Matching};
 pub use error::Error;
 pub use grid::{Grid, Millis, STEPS_MAX};
 pub use memory::MemoryStorage;

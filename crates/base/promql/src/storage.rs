@@ -206,6 +206,17 @@ impl<'a> SeriesView<'a> {
         }
     }
 
+    pub(crate) fn to_stored(self) -> StoredSeries {
+        StoredSeries {
+            labels: self.labels.clone(),
+            unit: self.unit,
+            lookback: self.lookback,
+            slowest_interval: self.slowest_interval,
+            samples: self.samples.to_vec(),
+            rollups: self.rollups.to_vec(),
+        }
+    }
+
     /// Returns the lookback that follows from the intervals of the samples.
     pub(crate) fn usual_lookback(&self) -> Millis {
         let samples = self.samples;

@@ -3,10 +3,12 @@
 
 mod entries;
 mod recent;
+mod usage;
 
 use crate::ast::{At, Edges, Expr};
 use crate::{
-    Error, Grid, LOOKBACK, Millis, Query, Read, Storage, Visitor, matches_series, series_labels,
+    Borrower, Error, Grid, LOOKBACK, Millis, Query, Read, Storage, Visitor, matches_series,
+    series_labels,
 };
 use entries::{Entries, Entry, Slot};
 use peermon_model::Principal;
@@ -14,6 +16,7 @@ use peermon_model::{Bucket, HostTargets, LabelSet, Point, Selector, Series, Seri
 use recent::{Recent, Retention};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use usage::{Usage, share};
 
 /// An instance is large if it has more than this fraction of a buffer.
 const LARGE_DIVISOR: usize = 16;
@@ -21,20 +24,20 @@ const LARGE_DIVISOR: usize = 16;
 /// The recent samples of the series that one query selects, for instant queries at the present.
 ///
 /// A selector without a window or offset keeps one sample for each series, which is its value until
-/// its end marker. Others keep every sample, compressed, and give the results that a store would.
+/// its end marker. Others keep every sample, and give the results that a store would. The engine reads
+/// them in place, except for long windows, which are compressed. Equal selectors share their samples.
 ///
 /// Memory is limited. The host's and daemon's series come first, and other producers share the rest
 /// equally. A producer with too much first has its samples replaced by rollups of 15 s, and then
 /// loses series, which [`Buffer::dropped`] counts. Those of its large instances go first.
 #[derive(Clone, Debug)]
 pub struct Buffer {
-    /// One for each selector of the query.
+    /// One for each distinct selector of the query.
     tracks: Vec<Track>,
     /// The node, and the labels that its series get.
     node: (String, LabelSet),
     host_targets: HostTargets,
-    /// The memory of each producer's series. `None` is the host and the daemon.
-    bytes: BTreeMap<Option<Principal>, usize>,
+    usage: Usage,
     bytes_max: usize,
     /// The large instances of some producers, as far as they were needed since the last count.
     large: BTreeMap<Option<Principal>, Vec<String>>,
@@ -42,10 +45,17 @@ pub struct Buffer {
     has_dropped_built_in: bool,
 }
 
+/// The selectors of one [`Buffer`] that may match one series. It is valid until the buffer gets another node or other
+/// host targets.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Matching(u64);
+
 #[derive(Clone, Debug)]
 struct Track {
-    /// The read of an evaluation at time 0.
+    /// The read of the first of the equal selectors, for an evaluation at time 0.
     read: Read,
+    /// The [`Read::index`] of each of them.
+    indices: Vec<usize>,
     retention: Retention,
     entries: Entries,
 }
@@ -70,12 +80,19 @@ impl Buffer {
         }
         let mut reaches = Vec::new();
         collect_reaches(&*query.pinned(Grid::EPOCH)?, 0, &mut reaches);
-        let reads = query.reads(Grid::EPOCH)?.into_iter().zip(reaches);
+        let mut tracks = Vec::<Track>::new();
+        for (read, reach) in query.reads(Grid::EPOCH)?.into_iter().zip(reaches) {
+            let new = Track::new(read, reach);
+            match tracks.iter_mut().find(|track| track.can_serve(&new)) {
+                Some(track) => track.indices.extend(new.indices),
+                None => tracks.push(new),
+            }
+        }
         Ok(Buffer {
-            tracks: reads.map(|(read, reach)| Track::new(read, reach)).collect(),
+            tracks,
             node: Default::default(),
             host_targets: HostTargets::default(),
-            bytes: BTreeMap::new(),
+            usage: Usage::default(),
             bytes_max,
             large: BTreeMap::new(),
             dropped: 0,
@@ -115,11 +132,19 @@ impl Buffer {
 
     /// Adds a sample or an end marker. Returns whether the query selects its series.
     pub fn push(&mut self, point: &Point) -> bool {
+        self.push_matching(point, Matching(u64::MAX))
+    }
+
+    /// Like [`Buffer::push`], for a caller that remembers the [`Buffer::matching`] of the series.
+    #[inline]
+    pub fn push_matching(&mut self, point: &Point, matching: Matching) -> bool {
         let mut is_selected = false;
-        for index in 0..self.tracks.len() {
-            is_selected |= self.update(index, &point.series, |recent, retention| {
-                recent.push(point.time.as_millis(), point.value, retention);
-            });
+        for position in 0..self.tracks.len() {
+            if matching.0 & Matching::bit(position) != 0 {
+                is_selected |= self.update(position, &point.series, |recent, retention| {
+                    recent.push(point.time.as_millis(), point.value, retention)
+                });
+            }
         }
         is_selected
     }
@@ -151,10 +176,11 @@ impl Buffer {
         rollups: &[(Millis, Bucket)],
         samples: &[(Millis, f64)],
     ) {
-        let position = self.tracks.iter().position(|t| t.read.index == index);
+        let position = self.tracks.iter().position(|t| t.indices.contains(&index));
         if let Some(position) = position {
             self.update(position, series, |recent, retention| {
                 recent.restore(rollups, samples, retention);
+                true
             });
         }
     }
@@ -162,10 +188,19 @@ impl Buffer {
     /// Removes what is too old for an evaluation at `now`. Call it before each evaluation, or at
     /// least every few seconds.
     pub fn expire(&mut self, now: Millis) {
-        self.retain_entries(|_, retention, entry| {
-            entry.recent.expire(now, retention);
-            !entry.recent.is_empty()
-        });
+        self.large.clear();
+        for track in &mut self.tracks {
+            track.entries.retain(|entry| {
+                if !entry.recent.expire(now, &track.retention) {
+                    return true;
+                }
+                match entry.recent.is_empty() {
+                    true => self.usage.forget(entry),
+                    false => self.usage.count(entry),
+                }
+                !entry.recent.is_empty()
+            });
+        }
     }
 
     /// Removes the series that `keep` rejects.
@@ -173,7 +208,7 @@ impl Buffer {
         self.retain_entries(|_, _, entry| keep(&entry.series));
     }
 
-    /// Lists the series, once for each selector that matches them.
+    /// Lists the series, once for each distinct selector that matches them.
     pub fn series(&self) -> impl Iterator<Item = &Arc<Series>> {
         let entries = self.tracks.iter().flat_map(|track| track.entries.iter());
         entries.map(|entry| &entry.series)
@@ -195,12 +230,12 @@ impl Buffer {
 
     /// Estimates the memory of the samples and their series, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.bytes.values().sum()
+        self.usage.total()
     }
 
     /// Returns the part of [`Buffer::memory_bytes`] that the host's and the daemon's series take.
     pub fn built_in_bytes(&self) -> usize {
-        self.bytes.get(&None).copied().unwrap_or_default()
+        self.usage.built_in()
     }
 
     /// Changes the limit on its memory, and removes what no longer fits.
@@ -221,12 +256,14 @@ impl Buffer {
         std::mem::take(&mut self.has_dropped_built_in)
     }
 
-    /// Returns whether the query selects a series.
-    pub fn selects(&self, key: &SeriesKey) -> bool {
+    /// Returns the selectors that match a series.
+    pub fn matching(&self, key: &SeriesKey) -> Matching {
         let attached = node_labels(&self.node, key);
-        let mut selectors = self.tracks.iter().map(|track| &track.read.selector);
-        selectors
-            .any(|one| matches_series(one, key, &attached) && !self.host_targets.hides(one, key))
+        let selectors = self.tracks.iter().map(|track| &track.read.selector);
+        let matched = selectors.enumerate().filter(|(_, one)| {
+            matches_series(one, key, &attached) && !self.host_targets.hides(one, key)
+        });
+        Matching(matched.fold(0, |bits, (position, _)| bits | Matching::bit(position)))
     }
 
     /// Returns the series with this key, if it has samples of it.
@@ -242,12 +279,14 @@ impl Buffer {
             .filtered(|matcher| !self.node.1.contains_key(matcher.label()))
     }
 
-    /// Changes the samples of a series, and then enforces the limit. Returns whether the track selects the series.
+    /// Changes the samples of a series, and then enforces the limit. `change` returns whether their size may have
+    /// changed. Returns whether the track selects the series.
+    #[inline]
     fn update(
         &mut self,
         position: usize,
         series: &Arc<Series>,
-        change: impl FnOnce(&mut Recent, &Retention),
+        change: impl FnOnce(&mut Recent, &Retention) -> bool,
     ) -> bool {
         let known = self.tracks[position].entries.find_series(series);
         let slot = match known.map_or_else(|| self.resolve(position, series), Ok) {
@@ -262,13 +301,8 @@ impl Buffer {
 
         let track = &mut self.tracks[position];
         let entry = &mut track.entries[slot];
-        let before = entry.recent.memory_bytes();
-        change(&mut entry.recent, &track.retention);
-        let after = entry.recent.memory_bytes();
-        if after != before
-            && let Some(total) = self.bytes.get_mut(share(&entry.series))
-        {
-            *total = (*total + after).saturating_sub(before);
+        if change(&mut entry.recent, &track.retention) {
+            self.usage.count(entry);
         }
 
         if self.memory_bytes() > self.bytes_max + self.bytes_max / 8 {
@@ -288,9 +322,9 @@ impl Buffer {
         if let Some(slot) = entries.find_key(key) {
             // A restored series has no producer until it is measured again.
             if series.producer.is_some() {
-                subtract(&mut self.bytes, &entries[slot]);
+                self.usage.forget(&mut entries[slot]);
                 entries.set_series(slot, series);
-                add(&mut self.bytes, &entries[slot]);
+                self.usage.count(&mut entries[slot]);
             }
             return Ok(slot);
         }
@@ -302,26 +336,15 @@ impl Buffer {
         if !self.has_room_for(series) {
             return Err(Absence::NoRoom);
         }
-        let entry = Entry {
-            series: Arc::clone(series),
-            labels: series_labels(key, &attached),
-            recent: Recent::default(),
-        };
-        add(&mut self.bytes, &entry);
+        let mut entry = Entry::new(series, series_labels(key, &attached));
+        self.usage.count(&mut entry);
         Ok(self.tracks[position].entries.insert(entry))
     }
 
     fn has_room_for(&mut self, series: &Series) -> bool {
         self.memory_bytes() < self.bytes_max
-            || self.largest() != *share(series)
+            || self.usage.largest() != *share(series)
             || !goes_first(self.large_instances(share(series).clone()), series)
-    }
-
-    /// Returns the producer that must give up memory first.
-    fn largest(&self) -> Option<Principal> {
-        let shares = self.bytes.iter().filter(|(_, bytes)| **bytes > 0);
-        let largest = shares.max_by_key(|(producer, bytes)| (producer.is_some(), **bytes));
-        largest.and_then(|(producer, _)| producer.clone())
     }
 
     fn large_instances(&mut self, producer: Option<Principal>) -> &[String] {
@@ -329,7 +352,7 @@ impl Buffer {
             let mut sizes = BTreeMap::<&str, usize>::new();
             let entries = self.tracks.iter().flat_map(|track| track.entries.iter());
             for entry in entries.filter(|entry| share(&entry.series) == producer) {
-                *sizes.entry(&entry.series.key.target).or_default() += entry.memory_bytes();
+                *sizes.entry(&entry.series.key.target).or_default() += entry.bytes;
             }
             sizes.retain(|_, bytes| *bytes > self.bytes_max / LARGE_DIVISOR);
             sizes.into_keys().map(String::from).collect()
@@ -340,7 +363,7 @@ impl Buffer {
     /// limit.
     fn evict(&mut self) {
         while self.memory_bytes() > self.bytes_max {
-            let producer = self.largest();
+            let producer = self.usage.largest();
             self.retain_entries(|_, _, entry| {
                 if *share(&entry.series) == producer {
                     entry.recent.roll_up(entry.series.kind);
@@ -348,7 +371,7 @@ impl Buffer {
                 true
             });
 
-            if self.largest() != producer {
+            if self.usage.largest() != producer {
                 continue;
             }
             let mut excess = self.memory_bytes().saturating_sub(self.bytes_max);
@@ -359,7 +382,7 @@ impl Buffer {
                     && *share(&entry.series) == producer
                     && goes_first(&large, &entry.series);
                 if is_removed {
-                    excess = excess.saturating_sub(entry.memory_bytes());
+                    excess = excess.saturating_sub(entry.bytes);
                     removed += 1;
                 }
                 !is_removed
@@ -371,13 +394,13 @@ impl Buffer {
 
     /// Keeps the entries that `keep` accepts, which may change them, and recounts the memory.
     fn retain_entries(&mut self, mut keep: impl FnMut(&Read, &Retention, &mut Entry) -> bool) {
-        self.bytes.clear();
         self.large.clear();
         for track in &mut self.tracks {
             track.entries.retain(|entry| {
                 let is_kept = keep(&track.read, &track.retention, entry);
-                if is_kept {
-                    add(&mut self.bytes, entry);
+                match is_kept {
+                    true => self.usage.count(entry),
+                    false => self.usage.forget(entry),
                 }
                 is_kept
             });
@@ -389,6 +412,10 @@ impl Storage for Buffer {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
         self.view(|_| true).select(read, visit)
     }
+
+    fn lend(&self, read: &Read, visit: &mut Borrower<'_>) -> Result<(), Error> {
+        self.view(|_| true).lend(read, visit)
+    }
 }
 
 struct View<'a, F> {
@@ -398,17 +425,17 @@ struct View<'a, F> {
 
 impl<F: Fn(&Series) -> bool> Storage for View<'_, F> {
     fn select(&self, read: &Read, visit: &mut Visitor<'_>) -> Result<(), Error> {
+        self.lend(read, &mut |series| visit(series.to_stored()))
+    }
+
+    fn lend(&self, read: &Read, visit: &mut Borrower<'_>) -> Result<(), Error> {
         let mut tracks = self.buffer.tracks.iter();
-        let Some(track) = tracks.find(|track| track.read.index == read.index) else {
+        let Some(track) = tracks.find(|track| track.indices.contains(&read.index)) else {
             return Err(Error::Storage("the buffer is for another query".into()));
         };
         for entry in track.entries.iter() {
             if (self.is_visible)(&entry.series) {
-                let labels = entry.labels.clone();
-                let times = read.start..=read.end;
-                let kind = entry.series.kind;
-                let stored = entry.recent.read(labels, kind, times, &track.retention);
-                visit(stored.described_by(&entry.series))?;
+                entry.lend(read, &track.retention, visit)?;
             }
         }
         Ok(())
@@ -422,9 +449,31 @@ impl Track {
                 length: reach,
                 detail: read.detail,
             },
+            indices: vec![read.index],
             read,
             entries: Entries::default(),
         }
+    }
+
+    /// Returns whether `other` would keep the same samples, and ask for the same stored ones.
+    fn can_serve(&self, other: &Track) -> bool {
+        let read = Read {
+            index: self.read.index,
+            ..other.read.clone()
+        };
+        self.retention == other.retention && self.read == read
+    }
+}
+
+impl Matching {
+    /// Returns whether the query does not select the series.
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Tracks can share a bit, because each also tests its own selector.
+    fn bit(position: usize) -> u64 {
+        1 << (position % u64::BITS as usize)
     }
 }
 
@@ -457,29 +506,7 @@ fn node_labels(node: &(String, LabelSet), key: &SeriesKey) -> LabelSet {
     }
 }
 
-/// Returns the producer whose share a series counts against, or `None` if it comes first.
-fn share(series: &Series) -> &Option<Principal> {
-    if series.is_built_in() {
-        &None
-    } else {
-        &series.producer
-    }
-}
-
 /// Returns whether a series is among the first to go of a producer with these `large` instances.
 fn goes_first(large: &[String], series: &Series) -> bool {
     large.is_empty() || large.contains(&series.key.target)
-}
-
-fn add(bytes: &mut BTreeMap<Option<Principal>, usize>, entry: &Entry) {
-    match bytes.get_mut(share(&entry.series)) {
-        Some(total) => *total += entry.memory_bytes(),
-        None => _ = bytes.insert(share(&entry.series).clone(), entry.memory_bytes()),
-    }
-}
-
-fn subtract(bytes: &mut BTreeMap<Option<Principal>, usize>, entry: &Entry) {
-    if let Some(total) = bytes.get_mut(share(&entry.series)) {
-        *total = total.saturating_sub(entry.memory_bytes());
-    }
 }

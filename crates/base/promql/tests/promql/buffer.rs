@@ -274,3 +274,86 @@ fn remembered_positions_change_nothing_while_series_churn() {
     }
     assert!(cached.dropped() > 0);
 }
+
+/// The samples move between an array and chunks as their interval changes, and when stored ones are added.
+#[test]
+fn results_are_those_of_a_store_while_the_interval_changes() {
+    let one = series(0, Some("source:web"));
+    for text in [
+        "rate(x[1m])",
+        "sum_over_time(x[5m]) / count_over_time(x[5m])",
+        "resets(x[7m] offset 30s)",
+        "increase(x[2m] anchored)",
+        "x offset 2m",
+        "max_over_time(x[3m:20s])",
+    ] {
+        let mut live = buffer(text);
+        let mut exact = MemoryStorage::default();
+        let mut stored = Vec::new();
+        let mut time = 0;
+        for step in 0..1500_u32 {
+            let seeded = BuildHasherDefault::<DefaultHasher>::new();
+            let random = |seed: (u32, u8), limit| seeded.hash_one(seed) as usize % limit;
+            time += [1_000, 10_000, 15_000, 60_000][random((step / 60, 0), 4)];
+            let value = match random((step, 1), 40) {
+                0 if stored
+                    .last()
+                    .is_some_and(|(_, last): &(_, f64)| !last.is_nan()) =>
+                {
+                    STALE
+                }
+                _ => f64::from(step % 100),
+            };
+            push(&mut live, &one, time, value);
+            exact.add(notation::labels("x").unwrap(), Sample { time, value });
+            stored.push((time, value));
+
+            if random((step, 2), 100) == 0 {
+                for read in live.missing(time) {
+                    let first = stored.partition_point(|(time, _)| *time < read.start);
+                    live.restore(read.index, &one, &[], &stored[first..]);
+                }
+            }
+            if random((step, 3), 3) == 0 {
+                live.expire(time);
+                let expected = value_at(text, time, &exact);
+                assert_eq!(value_at(text, time, &live), expected, "{text} at {step}");
+                let counted = live.memory_bytes();
+                live.retain(|_| true);
+                assert_eq!(live.memory_bytes(), counted);
+            }
+        }
+    }
+}
+
+#[test]
+fn equal_selectors_keep_their_samples_once() {
+    let [once, twice] = ["rate(x[5m])", "rate(x[5m]) > 1 and delta(x[5m]) > 2"].map(|text| {
+        let mut live = buffer(text);
+        push(&mut live, &series(0, None), 0, 1.0);
+        (live.memory_bytes(), live.missing(0).len())
+    });
+    assert_eq!(once, twice);
+}
+
+#[test]
+fn rule_that_matches_nothing_allocates_nothing_for_each_series() {
+    const COUNT: usize = 1000;
+    let all = Vec::from_iter((0..COUNT).map(|device| series(device, None)));
+    let query = Query::parse("rate(x[5m]) / x > 9 and x > 0").unwrap();
+    let mut live = Buffer::new(&query, usize::MAX / 2).unwrap();
+    let mut run = |round: Millis| {
+        let time = round * 15_000;
+        for one in &all {
+            push(&mut live, one, time, 1.0);
+        }
+        live.expire(time);
+        let found = query.readings(time, &live, &FixedBudget::default());
+        assert_eq!(found, Ok(Vec::new()));
+    };
+    (0..30).for_each(&mut run);
+
+    // The nodes of an index have several series each.
+    let allocations = allocation_counter::measure(|| run(30)).count_total;
+    assert!(allocations < COUNT as u64 / 2, "{allocations}");
+}

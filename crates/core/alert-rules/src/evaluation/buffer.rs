@@ -1,6 +1,6 @@
 //! The recent samples that a rule keeps on one node, and who produced them.
 
-use super::observation::{Element, Observation, elements};
+use super::observation::{Element, Observation, readings};
 use crate::cluster::clock::TOLERANCE;
 use crate::definition::compiled::CompiledRule;
 use peermon_api::query::{ReadWindow, WindowSeries};
@@ -9,7 +9,7 @@ use peermon_model::names::{JOB, NAME_LABEL, PUSHED_BY};
 use peermon_model::{
     HostTargets, Kind, LabelSet, Point, Principal, Selector, Series, SeriesId, Timestamp,
 };
-use peermon_promql::{Budget, Buffer, Error, Storage, series_labels};
+use peermon_promql::{Budget, Buffer, Error, Matching, Storage, series_labels};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -181,23 +181,30 @@ impl LiveSeries {
         }
     }
 
-    /// Adds a sample to the buffers that need it. Returns whether the rule selects the series.
-    pub(crate) fn push(&mut self, point: &Point) -> bool {
-        if !self.buffered.includes(&point.series) {
-            return self
-                .buffers
-                .iter()
-                .any(|buffer| buffer.selects(&point.series.key));
+    /// Returns the selectors of each buffer that match a series. It is valid until [`LiveSeries::set_node`].
+    pub(crate) fn matching(&self, series: &Series) -> [Matching; 2] {
+        [0, 1].map(|position| {
+            let buffer = self.buffers.get(position);
+            buffer.map_or_else(Matching::default, |one| one.matching(&series.key))
+        })
+    }
+
+    /// Adds a sample to the buffers that need it, given the [`LiveSeries::matching`] of its series. Returns whether the
+    /// rule selects the series.
+    #[inline]
+    pub(crate) fn push(&mut self, point: &Point, matching: [Matching; 2]) -> bool {
+        let is_selected = matching.iter().any(|one| !one.is_empty());
+        if !is_selected || !self.buffered.includes(&point.series) {
+            return is_selected;
         }
-        let buffers = self.buffers.iter_mut();
-        let is_selected = buffers.fold(false, |is_selected, buffer| {
-            buffer.push(point) | is_selected
-        });
-        if is_selected && !self.is_short && self.used_bytes() > self.memory.bytes() {
+        for (buffer, matching) in self.buffers.iter_mut().zip(matching) {
+            buffer.push_matching(point, matching);
+        }
+        if !self.is_short && self.used_bytes() > self.memory.bytes() {
             self.reserve();
         }
         self.spill_if_full();
-        is_selected
+        true
     }
 
     fn used_bytes(&self) -> usize {
@@ -305,7 +312,7 @@ impl LiveSeries {
             .as_ref()
             .filter(|_| needs_operand && observation.when.operand.is_none())
         {
-            observation.when.operand = Some(elements(operand, now, &self.buffers[0], budget)?);
+            observation.when.operand = Some(readings(operand, now, &self.buffers[0], budget)?);
         }
 
         let results = &mut observation.when.matches;
@@ -317,7 +324,7 @@ impl LiveSeries {
             && self.buffers[0].series().any(|s| s.is_untrusted())
         {
             let trusted = self.buffers[0].view(|series| !series.is_untrusted());
-            let confirmed = elements(&rule.when().query, now, &trusted, budget)?;
+            let confirmed = readings(&rule.when().query, now, &trusted, budget)?;
             mark_untrusted(results, confirmed, rule.rule().record.is_some());
         }
         Ok(observation)

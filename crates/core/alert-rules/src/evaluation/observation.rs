@@ -22,7 +22,7 @@ impl Condition {
             .operand
             .as_ref()
             .filter(|_| needs_operand || !matches.is_empty())
-            .map(|operand| elements(operand, time, storage, budget))
+            .map(|operand| readings(operand, time, storage, budget))
             .transpose()?;
         Ok(Outcome { matches, operand })
     }
@@ -61,7 +61,7 @@ impl Observation {
             ..Observation::default()
         };
         if rule.is_recording() {
-            observation.when.matches = elements(&rule.when().query, time, when, budget)?;
+            observation.when.matches = readings(&rule.when().query, time, when, budget)?;
         } else {
             observation.when = rule.when().evaluate(time, when, budget, is_active)?;
         }
@@ -98,7 +98,7 @@ impl Observation {
 pub struct Outcome {
     /// The series for which the condition matches.
     pub matches: Vec<Element>,
-    /// The series of the operand, if it was evaluated.
+    /// The series of the operand in no particular order, if it was evaluated.
     pub operand: Option<Vec<Element>>,
 }
 
@@ -152,5 +152,19 @@ pub(crate) fn elements(
         let value = series.samples.first()?.value;
         Some(Element::new(series.labels, series.unit, value))
     });
+    Ok(elements.collect())
+}
+
+/// Like [`elements`], for a result that can be large and needs no order.
+pub(crate) fn readings(
+    query: &Query,
+    time: Timestamp,
+    storage: &dyn Storage,
+    budget: &dyn Budget,
+) -> Result<Vec<Element>, Error> {
+    let all = query.readings(time.as_millis(), storage, budget)?;
+    let elements = all
+        .into_iter()
+        .map(|one| Element::new(one.labels, one.unit, one.value));
     Ok(elements.collect())
 }

@@ -42,6 +42,8 @@ pub(crate) struct SeriesGroups {
     awaited: BTreeMap<SeriesGroup, BTreeSet<String>>,
     /// The series on the bus that the rule selects, and the `source.up` series of the relevant targets.
     live: BTreeSet<SeriesId>,
+    /// How often `live` has been cleared.
+    generation: u32,
     /// The value of [`Sharing::version`] at the last [`SeriesGroups::review`], or `None` if the series groups have
     /// changed since that call.
     reviewed: Option<u64>,
@@ -246,10 +248,17 @@ impl SeriesGroups {
     /// Forgets which series are on the bus, so that each counts as new at its next sample.
     pub(crate) fn forget_series(&mut self) {
         self.live.clear();
+        self.generation = self.generation.wrapping_add(1);
         self.left_to_others.clear();
         self.all
             .values_mut()
             .for_each(|progress| progress.series = 0);
+    }
+
+    /// Returns a number that changes when all series are forgotten. Until then, [`SeriesGroups::push`] needs only the
+    /// first sample of a series and its end marker.
+    pub(crate) fn generation(&self) -> u32 {
+        self.generation
     }
 
     pub(crate) fn get(&self, group: &SeriesGroup) -> Option<&Progress> {

@@ -8,4 +8,5 @@ pub(crate) mod groups;
 pub mod output;
 mod progress;
 pub mod rules;
+mod selected;
 mod sharing;

@@ -1,6 +1,7 @@
 //! All rules of a node, and the routing of samples to them.
 
-use super::active::{ActiveRule, Duty, Effects, Round, Site};
+use super::active::{ActiveRule, Duty, Effects, Interest, Round, Site};
+use super::selected::SelectedNames;
 use super::sharing::Sharing;
 use crate::cluster::clock::ClockStep;
 use crate::cluster::snapshot::{FIRST_CONTACT_WAIT, NodeSnapshot, is_live};
@@ -13,12 +14,12 @@ use crate::query::{EvaluateRule, RuleResult};
 use crate::tracking::describe::{Cause, Transition};
 use peermon_alert_template as template;
 use peermon_model::memory::Ledger;
-use peermon_model::names::{NAME_LABEL, SOURCE_UP};
+use peermon_model::names::SOURCE_UP;
 use peermon_model::{
     HostTargets, IdMap, Instant, LabelSet, MemberState, Metric, NodeEntry, NodeId, Point, Selector,
     Series, SeriesId, SeriesKey, Timestamp, Unit,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,37 +95,7 @@ struct Route {
     latest: Timestamp,
     /// The indices in `Rules::rules` of the rules that read the series. `None` if they must be determined at the next
     /// sample, because the series is new or the rules have changed.
-    readers: Option<Box<[usize]>>,
-}
-
-/// The metric names that rules can select.
-#[derive(Debug, Default)]
-struct SelectedNames {
-    /// The names, indexed by length, so that most lookups need no string comparison.
-    exact: BTreeMap<usize, BTreeSet<String>>,
-    /// The selectors whose metric names cannot be listed, such as `{__name__=~"node_.*"}`.
-    others: Vec<Selector>,
-}
-
-impl SelectedNames {
-    fn add(&mut self, selector: Selector) {
-        let Some(names) = selector.possible_values(NAME_LABEL) else {
-            return self.others.push(selector);
-        };
-        for name in names {
-            self.exact
-                .entry(name.len())
-                .or_default()
-                .insert(name.clone());
-        }
-    }
-
-    fn contains(&self, name: &str) -> bool {
-        self.exact
-            .get(&name.len())
-            .is_some_and(|names| names.contains(name))
-            || self.others.iter().any(|one| one.matches_name(name))
-    }
+    readers: Option<Box<[(usize, Interest)]>>,
 }
 
 impl Rules {
@@ -302,9 +273,12 @@ impl Rules {
     /// Passes a sample or an end marker to the rules that read its series. Returns whether any of these rules should
     /// run before the next regular step.
     pub fn push(&mut self, point: &Point) -> bool {
+        if self.names.is_known_to_lack(point) {
+            return false;
+        }
         let route = match self.routes.get_mut(&point.series.id) {
             Some(route) => route,
-            None if !self.names.contains(&point.series.key.metric) => return false,
+            None if !self.names.check(point) => return false,
             None => self.routes.entry(point.series.id).or_insert(Route {
                 series: Arc::clone(&point.series),
                 latest: point.time,
@@ -318,23 +292,21 @@ impl Rules {
         }
         route.latest = point.time;
 
-        if let Some(readers) = &route.readers {
-            for index in readers {
-                self.rules[*index].push(point, &self.placement);
+        if let Some(readers) = &mut route.readers {
+            for (index, interest) in readers {
+                self.rules[*index].push(point, interest, &self.placement);
             }
         } else {
-            let indices = 0..self.rules.len();
-            route.readers = Some(
-                indices
-                    .filter(|i| self.rules[*i].push(point, &self.placement))
-                    .collect(),
-            );
+            let rules = self.rules.iter_mut().enumerate();
+            let readers = rules.filter_map(|(index, rule)| {
+                let mut interest = Interest::default();
+                let is_reader = rule.push(point, &mut interest, &self.placement);
+                is_reader.then_some((index, interest))
+            });
+            route.readers = Some(readers.collect());
         }
-        let has_news = route
-            .readers
-            .iter()
-            .flatten()
-            .any(|index| self.rules[*index].has_news());
+        let mut readers = route.readers.iter().flatten();
+        let has_news = readers.any(|(index, _)| self.rules[*index].has_news());
         if point.is_end() {
             self.routes.remove(&point.series.id);
         }
@@ -351,7 +323,10 @@ impl Rules {
         for series in ended {
             // The bus may have recreated this series with the same key and a new ID, and the end marker below would end
             // that one too. So if any rule may read the series, ask the caller for the bus's latest samples.
-            self.needs_samples |= self.routes[&series.id].readers.as_deref() != Some(&[]);
+            self.needs_samples |= self.routes[&series.id]
+                .readers
+                .as_ref()
+                .is_none_or(|all| !all.is_empty());
             self.push(&Point::end(series, now));
         }
         self.routes.shrink_to(2 * self.routes.len());

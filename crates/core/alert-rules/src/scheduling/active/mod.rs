@@ -34,6 +34,7 @@ use peermon_model::{
     HostTargets, InstanceAndJob, Instant, LabelSet, NodeEntry, Point, Principal, Selector, Series,
     Timestamp,
 };
+use peermon_promql::Matching;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -235,6 +236,15 @@ pub struct ActiveRule {
     /// The number of alerts that the last evaluation left out, because they exceeded the rule's limit on the number or
     /// memory of alerts.
     excess: u64,
+}
+
+/// What [`ActiveRule::push`] has learnt about one series, so that its next sample needs no matching or lookup. It is
+/// valid until [`ActiveRule::set_node`].
+#[derive(Debug, Default)]
+pub(crate) struct Interest {
+    matching: Option<[Matching; 2]>,
+    /// The [`SeriesGroups::generation`] in which the series was added to its group.
+    generation: Option<u32>,
 }
 
 /// What was wrong with the last query of a rule.
@@ -474,14 +484,24 @@ impl ActiveRule {
 
     /// Passes a sample to the rule. Returns whether the rule needs the sample's series. It needs the series that it
     /// selects, and `source.up` (the result of each poll) of every target whose instance and job match a selector.
-    pub(crate) fn push(&mut self, point: &Point, placement: &Placement) -> bool {
+    pub(crate) fn push(
+        &mut self,
+        point: &Point,
+        interest: &mut Interest,
+        placement: &Placement,
+    ) -> bool {
         let Some(live) = &mut self.live else {
             return false;
         };
         let Series { key, producer, .. } = &*point.series;
-        let is_selected = live.push(point);
+        let matching = interest
+            .matching
+            .get_or_insert_with(|| live.matching(&point.series));
+        let is_selected = live.push(point, *matching);
+        let is_known = interest.generation == Some(self.groups.generation());
         let is_poll = key.metric == SOURCE_UP
-            && (self.groups.is_live(point.series.id)
+            && (is_known
+                || self.groups.is_live(point.series.id)
                 || self
                     .rule
                     .selectors_for(&key.target)
@@ -492,7 +512,12 @@ impl ActiveRule {
 
         let is_own = key.target == live.node_name();
         let can_move = || placement.can_move(&self.rule, is_own, producer.as_ref());
-        if self.groups.push(&self.rule, point, is_selected, can_move) && is_poll && !can_move() {
+        interest.generation = Some(self.groups.generation());
+        if (!is_known || point.is_end())
+            && self.groups.push(&self.rule, point, is_selected, can_move)
+            && is_poll
+            && !can_move()
+        {
             self.tracker.handle_poll(point);
         }
         // If the rule has an explicit `interval`, samples of polled targets and of recording rules trigger no
