@@ -157,7 +157,11 @@ pub(crate) fn series_identity(eval: &EvalContext<'_>, labels: &LabelSet) -> Labe
             && (eval.rule.keeps_names() || name != NAME_LABEL)
             && attached.get(name) != Some(value)
     };
-    labels.iter().filter(is_own).collect()
+    let mut identity = labels.clone();
+    if !labels.iter().all(|pair| is_own(&pair)) {
+        identity.retain(|name, value| is_own(&(name, value)));
+    }
+    identity
 }
 
 /// Returns the labels that identify the alert of a result. If a label template of the rule uses `$value` or is

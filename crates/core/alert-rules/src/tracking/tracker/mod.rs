@@ -292,14 +292,40 @@ impl Tracker {
     /// Starts, updates and ends alerts according to `observation`, the results of one evaluation of the rule. Returns
     /// the alerts that fired, began to flap or were resolved.
     pub fn apply(&mut self, eval: &EvalContext<'_>, observation: &Observation) -> Vec<Transition> {
-        let results = Results::new(eval, observation);
-        let now = observation.time;
         let has_all = matches!(eval.group_filter, GroupFilter::Except(_))
             || eval.rule.scope() == Scope::Cluster;
-        if let Some(operand) = results.operand.as_ref().filter(|_| has_all) {
-            self.trends.record(now, operand);
+        if let Some(operand) = observation.when.operand.as_ref().filter(|_| has_all) {
+            let covered = operand
+                .iter()
+                .filter(|one| eval.group_filter.includes(eval.rule, &one.labels));
+            let values =
+                covered.map(|one| (describe::series_identity(eval, &one.labels), one.value));
+            self.trends.record(observation.time, values);
         }
 
+        // Most evaluations concern no alert, and need no index of the operand's series.
+        let mut operand = observation.when.operand.iter().flatten();
+        let is_quiet = self.alerts.is_empty()
+            && observation.when.matches.is_empty()
+            && !operand.any(|element| element.was_firing);
+        let changes = match is_quiet {
+            true => Vec::new(),
+            false => self.apply_to_alerts(eval, observation),
+        };
+        let bytes = self.memory_bytes(eval.rule);
+        if let Some(memory) = &mut self.memory {
+            memory.set(bytes);
+        }
+        changes
+    }
+
+    fn apply_to_alerts(
+        &mut self,
+        eval: &EvalContext<'_>,
+        observation: &Observation,
+    ) -> Vec<Transition> {
+        let results = Results::new(eval, observation);
+        let now = observation.time;
         let mut changes = Vec::new();
         self.admit(eval, &results, &mut changes);
         let postponed = BTreeSet::from_iter(
@@ -331,10 +357,6 @@ impl Tracker {
             }
             Some(verdict)
         });
-        let bytes = self.memory_bytes(eval.rule);
-        if let Some(memory) = &mut self.memory {
-            memory.set(bytes);
-        }
         changes
     }
 
