@@ -3,12 +3,13 @@
 use crate::evaluation::metrics::{INCOMPLETE, rule_metric};
 use crate::evaluation::reads::queries;
 use parking_lot::Mutex;
-use peermon_alert::{AlertRule, Element, GroupFilter, Recording, Scope};
+use peermon_alert::{AlertRule, CompiledRule, Element, GroupFilter, Recording, Scope};
 use peermon_model::Principal;
 use peermon_model::names::{MISSING_LABEL, NAME_LABEL, RECORD_LABEL, RULES_INSTANCE};
 use peermon_model::{Kind, LabelSet, Point, Series, SeriesId, SeriesKey, Timestamp};
 use peermon_runtime::{Context, SeriesSpec, now};
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::zip;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -38,6 +39,17 @@ struct Published {
     handed_over: BTreeMap<SeriesKey, (Arc<Series>, Timestamp)>,
     /// The series of [`INCOMPLETE`], while its results lack some nodes.
     incomplete: Option<Arc<Series>>,
+    layout: Option<Layout>,
+}
+
+/// The series of a recording that was published whole, while the rule has no others. A recording with the same results
+/// then needs no keys and no registration.
+#[derive(Debug)]
+struct Layout {
+    rule: Arc<CompiledRule>,
+    interval: Duration,
+    /// The labels and the series of each element.
+    series: Vec<(LabelSet, Arc<Series>)>,
 }
 
 #[derive(Debug)]
@@ -54,14 +66,6 @@ impl Recorder {
     pub(crate) fn publish(&mut self, cx: &Context, recording: &Recording) {
         let name = recording.rule.name();
         let mut problem = None;
-        let mut results = BTreeMap::new();
-        for element in &recording.elements {
-            if let Some(other) = results.insert(key(recording, element), element) {
-                let key = key(recording, other);
-                problem = Some(format!("several results would be recorded as {key}"));
-            }
-        }
-
         let missing = recording
             .missing
             .clone()
@@ -71,9 +75,22 @@ impl Recorder {
         if let Err(error) = published.note_missing(cx, recording, &missing) {
             problem = Some(error.to_string());
         }
+        if published.repeat(cx, recording) {
+            return cx.set_problem(&component(name), problem);
+        }
+
+        let mut results = BTreeMap::new();
+        for (position, element) in recording.elements.iter().enumerate() {
+            if let Some((_, other)) = results.insert(key(recording, element), (position, element)) {
+                let key = key(recording, other);
+                problem
+                    .get_or_insert_with(|| format!("several results would be recorded as {key}"));
+            }
+        }
         let Published {
             results: published,
             handed_over,
+            layout,
             ..
         } = published;
         end_inherited(cx, recording, |key| {
@@ -113,7 +130,7 @@ impl Recorder {
         // before its new sample. It then stays untrusted, because windows still hold that sample.
         let changed = published.extract_if(.., |key, old| {
             let result = results.get(key);
-            !old.series.is_untrusted() && result.is_some_and(|new| !is_trusted(recording, new))
+            !old.series.is_untrusted() && result.is_some_and(|(_, new)| !is_trusted(recording, new))
         });
         publish(
             cx,
@@ -121,9 +138,11 @@ impl Recorder {
         );
 
         let mut points = Vec::new();
-        for (key, element) in results {
+        let mut places = vec![None; recording.elements.len()];
+        for (key, (position, element)) in results {
             match register(cx, recording, key.clone(), element) {
                 Ok(series) => {
+                    places[position] = Some((element.labels.clone(), Arc::clone(&series)));
                     points.push(Point {
                         series: Arc::clone(&series),
                         time: recording.time,
@@ -145,6 +164,13 @@ impl Recorder {
             }
         }
         publish(cx, points.into_iter());
+        let whole = places.into_iter().collect::<Option<Vec<_>>>();
+        let whole = whole.filter(|series| series.len() == published.len());
+        *layout = whole.map(|series| Layout {
+            rule: Arc::clone(&recording.rule),
+            interval: recording.interval,
+            series,
+        });
         cx.set_problem(&component(name), problem);
     }
 
@@ -228,6 +254,23 @@ impl Recorder {
 }
 
 impl Published {
+    /// Publishes a recording that changes only the values of the previous one. Returns `false` for any other, and if
+    /// the bus has ended one of its series.
+    fn repeat(&mut self, cx: &Context, recording: &Recording) -> bool {
+        let Some(layout) = self.layout.as_ref().filter(|one| one.fits(recording)) else {
+            return false;
+        };
+        let points = zip(&layout.series, &recording.elements).map(|((_, series), element)| Point {
+            series: Arc::clone(series),
+            time: recording.time,
+            value: element.value,
+        });
+        for recorded in self.results.values_mut() {
+            recorded.time = recording.time;
+        }
+        layout.series.is_empty() || cx.bus.publish(points.collect()).is_empty()
+    }
+
     /// Records which nodes a result lacks, from which later queries of it get their warning.
     fn note_missing(
         &mut self,
@@ -262,6 +305,20 @@ impl Published {
             }]);
         }
         Ok(())
+    }
+}
+
+impl Layout {
+    fn fits(&self, recording: &Recording) -> bool {
+        let is_same = |((labels, series), element): (&(LabelSet, Arc<Series>), &Element)| {
+            *labels == element.labels && (series.is_untrusted() || is_trusted(recording, element))
+        };
+        Arc::ptr_eq(&self.rule, &recording.rule)
+            && self.interval == recording.interval
+            && !recording.is_handover
+            && recording.previous.is_empty()
+            && self.series.len() == recording.elements.len()
+            && zip(&self.series, &recording.elements).all(is_same)
     }
 }
 
@@ -387,4 +444,57 @@ fn publish(cx: &Context, points: impl Iterator<Item = Point>) {
 /// Returns the name under which `status` shows a rule's problem.
 fn component(rule: &str) -> String {
     format!("alerts.record.{rule}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_model::{Selector, Unit};
+    use peermon_runtime::testing::Cluster;
+
+    #[tokio::test]
+    async fn bus_has_the_last_result_whether_or_not_it_repeats_the_series() {
+        let cluster = Cluster::new(1, &[]);
+        let cx = cluster.node(0);
+        let rule = AlertRule {
+            when: "x".into(),
+            record: Some("y".into()),
+            ..AlertRule::default()
+        };
+        let rule = Arc::new(CompiledRule::new("a", &rule).expect("a valid rule"));
+        let mut recorder = Recorder::default();
+        let latest = || cx.bus.select(&[Selector::named("y")]);
+
+        let start = now();
+        let results = ["ab", "ab", "ba", "ba", "ba", "ca", "c", "c", "", "", "ab"];
+        for (round, instances) in zip(0_u32.., results) {
+            let value = |instance: char| f64::from(round * 1000 + u32::from(instance));
+            let element = |instance: char| {
+                let labels = [("instance", &*instance.to_string())].into();
+                Element::new(labels, Unit::None, value(instance))
+            };
+            let time = start + Duration::from_secs(round.into());
+            if round == 4 {
+                let lost = Point::end(latest().remove(0).series, time - TICK);
+                cx.bus.publish(vec![lost]);
+            }
+            let recording = Recording {
+                rule: Arc::clone(&rule),
+                time,
+                interval: Duration::from_secs(1),
+                elements: instances.chars().map(element).collect(),
+                group_filter: GroupFilter::ALL,
+                is_handover: false,
+                previous: Vec::new(),
+                unknown: Vec::new(),
+                missing: None,
+            };
+            recorder.publish(&cx, &recording);
+
+            let found = latest().into_iter();
+            let found = found.map(|point| (point.series.key.target.clone(), point.value));
+            let expected = instances.chars().map(|one| (one.to_string(), value(one)));
+            assert_eq!(BTreeMap::from_iter(found), BTreeMap::from_iter(expected));
+        }
+    }
 }
