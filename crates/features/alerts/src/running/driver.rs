@@ -29,8 +29,10 @@ const STEP_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const PAUSE_PER_STEP: u32 = 20;
 /// The time between updates of the problems in `peermon status`.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// The time between updates of metrics, and between removals of expired series.
+/// The time between updates of metrics.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The time between searches for series whose end marker was lost, unless the rules are known to have lost a batch.
+const SERIES_CHECK_INTERVAL: Duration = Duration::from_mins(5);
 /// The longest sampling interval that rules ask for. The default rules need no more.
 const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The same for other alerting rules. It is shorter than what history asks for, so the collectors of
@@ -57,6 +59,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         heartbeats: BTreeMap::new(),
         metrics: Metrics::default(),
         next_upkeep: Instant::now(),
+        next_series_check: Instant::now(),
         next_report: Instant::now(),
         table_changed: true,
         is_revoked: false,
@@ -121,6 +124,7 @@ struct Driver {
     heartbeats: BTreeMap<String, Instant>,
     metrics: Metrics,
     next_upkeep: Instant,
+    next_series_check: Instant,
     next_report: Instant,
     table_changed: bool,
     targets: watch::Receiver<TargetState>,
@@ -184,6 +188,7 @@ impl Driver {
             Err(RecvError::Lagged(count)) => {
                 // A pushed value may never be sent again, so the latest ones must not be missed.
                 cx.count("alerts.dropped.batches", count);
+                self.next_series_check = Instant::now();
                 let selectors: Vec<_> = alerter.rules().flat_map(ActiveRule::selectors).collect();
                 alerter.handle_points(&cx.bus.select(&selectors))
             }
@@ -234,6 +239,9 @@ impl Driver {
             self.metrics.publish(cx, alerter, moment, is_upkeep_due);
             if is_upkeep_due {
                 self.next_upkeep = Instant::now() + UPKEEP_INTERVAL;
+            }
+            if is_upkeep_due && Instant::now() >= self.next_series_check {
+                self.next_series_check = Instant::now() + SERIES_CHECK_INTERVAL;
                 alerter.retain_series(now(), &|id| cx.bus.contains(id));
             }
             if is_upkeep_due || Instant::now() >= self.next_report {
