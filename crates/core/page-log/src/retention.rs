@@ -47,9 +47,12 @@ impl Cutoffs {
             let recorded = pages.filter(|info| info.import().is_none());
             let mut spans = BTreeMap::new();
             for info in recorded {
+                // A block that joins others counts for as many hours as they did.
+                let hour = Level::Block.span();
                 let length = (info.last / 1000).saturating_sub(info.created);
+                let joined = (length.clamp(0, Level::Minutes.span()) + hour / 2) / hour * hour;
                 let span = spans.entry(info.created).or_insert(level.span());
-                *span = length.min(Level::Minutes.span()).max(*span);
+                *span = joined.max(*span);
             }
 
             let mut position = now;
