@@ -32,6 +32,7 @@ pub(crate) struct Orphans {
 
 #[derive(Debug)]
 struct Orphan {
+    /// When it became an orphan, or when its target was last found without a poller. New samples count from then.
     since: Instant,
     /// Whether a query for this orphan has found the alert firing. That shows that the alert's samples can be read, so
     /// if they disappear afterwards, the episode ends without waiting for new samples.
@@ -152,6 +153,10 @@ impl Orphans {
                     .iter()
                     .filter(|gap| gap.affects(&labels)),
             );
+            if gaps.iter().any(|gap| gap.cause == GapCause::Unpolled) {
+                orphan.since = now;
+                orphan.was_found = false;
+            }
             let lacks_data = with_data
                 .as_ref()
                 .is_some_and(|targets| !targets.contains(&rule.series_group_of(&labels)));
