@@ -183,12 +183,19 @@ fn damaged_page_is_reported_and_repaired_from_a_holder() -> Result<()> {
     daemon.stop()?;
     wait_for_output(&holder, "status --all", "not running): from ")?;
 
-    // Whether or not it has been merged yet, the day is larger than the seconds since.
+    // The day shows its label, unless the hour has ended and it is in a larger page. A shared file also has
+    // replaced pages, whose damage does not count.
+    let rank = |path: &std::path::PathBuf| {
+        let content = fs::read(path).unwrap_or_default();
+        let has_label = content.windows(6).any(|bytes| bytes == b"/data\xff");
+        let is_shared = path.to_string_lossy().ends_with(".shared.pages");
+        (has_label, !is_shared, content.len())
+    };
     let files = fs::read_dir(directory.path().join("n1-store"))?.flatten();
-    let day = files.max_by_key(|file| file.metadata().map_or(0, |file| file.len()));
-    let day = day.context("no file of the day")?.path();
+    let day = files.map(|file| file.path()).max_by_key(rank);
+    let day = day.context("no file of the day")?;
     let mut content = fs::read(&day)?;
-    content[100] ^= 1;
+    content[30] ^= 1;
     fs::write(&day, &content)?;
 
     daemon.restart()?;

@@ -29,9 +29,9 @@ fn interrupted_and_repeated_imports_give_the_answers_of_prometheus() -> Result<(
     lab.has_http = true;
     lab.start("")?;
     lab.start("")?;
-    // The import takes it in two periods, which meet at a multiple of six hours.
-    let end = now() / (6 * HOUR) * 6 * HOUR - 10 * HOUR;
-    let period = end - 5 * HOUR..end;
+    // The import takes it in three periods, which meet at multiples of six hours.
+    let end = now() / (6 * HOUR) * 6 * HOUR - 11 * HOUR;
+    let period = end - 8 * HOUR..end;
     backfill(&lab, &period)?;
     let config = json!({"global": {"external_labels": {"site": "a", "replica": "1"}}});
     let prometheus = start_prometheus(&mut lab, &config)?;
@@ -58,7 +58,7 @@ fn interrupted_and_repeated_imports_give_the_answers_of_prometheus() -> Result<(
 
     let resumed = lab.json(1, &import)?;
     let missing = resumed["missing_seconds"].as_i64().context("no seconds")?;
-    ensure!((HOUR..=4 * HOUR).contains(&missing), "{resumed}");
+    ensure!((HOUR..=7 * HOUR).contains(&missing), "{resumed}");
     let samples = |value: &Value| value.as_f64().unwrap_or_default();
     let ratio = samples(&resumed["estimated_samples"]) / samples(&resumed["imported"]["samples"]);
     ensure!((0.9..1.1).contains(&ratio), "{resumed}");

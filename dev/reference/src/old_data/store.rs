@@ -112,14 +112,16 @@ impl AgedStore {
     }
 
     /// Advances to `now`, and saves. As in the daemon, every block has a sample. An empty one would
-    /// count as the oldest.
+    /// count as the oldest. The heartbeat comes every second, so that every block gets rollups of minutes.
     fn save(&mut self, store: &mut Store, now: i64) -> Result<()> {
-        let heartbeat = Point {
-            series: series_of(SeriesKey::new("loader", "heartbeat"), Kind::Gauge),
-            time: Timestamp::from_millis(self.now),
-            value: 1.0,
-        };
-        store.append(&[heartbeat]);
+        let series = series_of(SeriesKey::new("loader", "heartbeat"), Kind::Gauge);
+        let seconds = (self.now..now.min(self.now + HOUR)).step_by(SECOND as usize);
+        let heartbeats = seconds.map(|time| Point {
+            series: Arc::clone(&series),
+            time: Timestamp::from_millis(time),
+            value: (time / SECOND % 1009).pow(3) as f64 % 1009.0,
+        });
+        store.append(&Vec::from_iter(heartbeats));
         self.now = now;
         Ok(store.save(now / SECOND)?)
     }

@@ -624,7 +624,7 @@ fn erased_copy_leaves_a_gap_and_is_not_taken_again() -> Result<(), Error> {
 #[ignore = "system: slow simulation"]
 fn large_producer_shortens_only_its_own_history_in_all_logs() -> Result<(), Error> {
     let limits = Limits {
-        size_max: 8 << 20,
+        size_max: 6 << 20,
         ..Limits::default()
     };
     let [mut node, mut small] = [1, 2].map(|number| Node::new(number, limits));
@@ -688,7 +688,9 @@ fn store_stops_growing_on_a_full_disk_and_does_not_shrink() {
     let record_hours = |node: &mut Node, hours| {
         (0..hours).for_each(|_| node.record(&all, node.now..node.now + HOUR, 10));
     };
-    record_hours(&mut node, 16);
+    // The first ten hours end a period of eight days, and so get rollups.
+    node.now += 8 * DAY - 10 * HOUR;
+    record_hours(&mut node, 30);
     let size = node.store.used_bytes();
     assert!(size > 5 << 20, "{size}");
 
