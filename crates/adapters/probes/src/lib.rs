@@ -3,6 +3,11 @@
 //! Probes can block indefinitely, so they run in a thread pool. `peermon-health` decides when they
 //! run, reports overdue runs as late or failed, and turns the results into a health score.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "probes time the real machine, and simulated nodes run none"
+)]
+
 mod cpu;
 mod expected;
 mod fork;

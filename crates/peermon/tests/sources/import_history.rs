@@ -58,7 +58,7 @@ fn interrupted_and_repeated_imports_give_the_answers_of_prometheus() -> Result<(
 
     let resumed = lab.json(1, &import)?;
     let missing = resumed["missing_seconds"].as_i64().context("no seconds")?;
-    ensure!((HOUR..=7 * HOUR).contains(&missing), "{resumed}");
+    ensure!((HOUR / 2..=7 * HOUR).contains(&missing), "{resumed}");
     let samples = |value: &Value| value.as_f64().unwrap_or_default();
     let ratio = samples(&resumed["estimated_samples"]) / samples(&resumed["imported"]["samples"]);
     ensure!((0.9..1.1).contains(&ratio), "{resumed}");

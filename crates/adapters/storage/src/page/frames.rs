@@ -7,10 +7,10 @@
 //! usual shape of each target once, and a section has only the bits in which a series differs from that.
 
 use super::key::target_of;
-use super::section::SECTION_SERIES_MAX;
-use super::{Block, Rows};
+use super::{Block, SECTION_SERIES_MAX};
 use crate::error::{Error, Result};
 use foldhash::fast::RandomState;
+use peermon_timeseries::Bucket;
 use peermon_timeseries::chunk::{decode_integers, encode_integers};
 use peermon_timeseries::frame::{Forecast, Frame};
 use serde::{Deserialize, Serialize};
@@ -127,15 +127,15 @@ impl FrameWriter {
         expected: &Expectations,
         position: usize,
         timeline: u32,
-        rows: &Rows,
+        samples: &[Bucket],
     ) {
-        let shape = i64::from(timeline) << 32 | rows.buckets.len() as i64;
+        let shape = i64::from(timeline) << 32 | samples.len() as i64;
         let target = expected.targets[position] as usize;
         if target == self.usual.len() {
             self.usual.push(shape);
         }
         self.differences.push(shape ^ self.usual[target]);
-        let samples = rows.buckets.iter().map(|one| (one.time, one.last));
+        let samples = samples.iter().map(|one| (one.time, one.last));
         self.frame
             .push(expected.forecasts[position], expected.origin, samples);
     }

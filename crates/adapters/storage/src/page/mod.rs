@@ -33,6 +33,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The bytes that are read at a time to check a whole page.
 const CHECK_BYTES: u64 = 256 << 10;
+/// The series of one section.
+const SECTION_SERIES_MAX: usize = 1024;
 
 /// A handle to a page. The page stays readable while there is one, even if the store has deleted it.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@
 
 use super::frames::{self, Expectations, FrameBlock};
 use super::key::LabelIndex;
-use super::{Block, Cache, Page, Seek, Segment, Selection};
+use super::{Block, Cache, Page, SECTION_SERIES_MAX, Seek, Segment, Selection};
 use crate::error::{Error, Result};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 use peermon_model::{Kind, Principal, Series, Timestamp, Unit};
@@ -26,7 +26,6 @@ use std::sync::{Arc, OnceLock};
 pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
 /// The same for a block of keys, which ends with the first key beyond 32 KiB.
 const KEY_BLOCK_BYTES_MAX: usize = 512 << 10;
-pub(super) const SECTION_SERIES_MAX: usize = 1024;
 pub(super) const BLOCK_TIMELINES_MAX: usize = 256;
 /// The keys between two [`RestartPoint`]s.
 const RESTART_INTERVAL: usize = 32;

@@ -5,9 +5,9 @@ use super::header::LIST_BYTES_MAX;
 use super::key::{LabelIndex, stem_of};
 use super::section::{
     BLOCK_TIMELINES_MAX, DataEntry, DataTable, Directory, INDEXED_SECTIONS_MIN, KeyEntry, KeyTable,
-    RECORD_BYTES, Record, SECTION_SERIES_MAX, SeriesType, pack,
+    RECORD_BYTES, Record, SeriesType, pack,
 };
-use super::{Author, Block, Header, Page, Place, checksum, digest};
+use super::{Author, Block, Header, Page, Place, SECTION_SERIES_MAX, checksum, digest};
 use foldhash::fast::RandomState;
 use peermon_page_log::{Content, Encoding, Level, ListInfo, Number, Numbers, PageInfo, Tier};
 use peermon_timeseries::frame::Forecast;
@@ -221,7 +221,7 @@ impl PageWriter {
                     }
                     continue;
                 };
-                frames.add(expected, end - 1, writer.add_timeline(&rows), &rows);
+                frames.add(expected, end - 1, writer.add_timeline(&rows), &rows.buckets);
                 if (end == count || frames.is_full())
                     && let Some((bytes, series)) = frames.end_section()
                 {
