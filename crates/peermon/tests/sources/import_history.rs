@@ -82,7 +82,7 @@ fn interrupted_and_repeated_imports_give_the_answers_of_prometheus() -> Result<(
 
     // The same samples again: on this node, on another, and under another name.
     ensure!(lab.json(1, &import)?["imported"]["samples"] == 0);
-    let part = format!("--until {} --last 30m", period.end - HOUR);
+    let part = format!("--until {} --last 30m", period.end - 2 * HOUR);
     lab.run(0, &format!("{import} {part}"))?;
     lab.run(1, &format!("import --history {prometheus} {part}"))?;
     compare_all(&lab, 0)?;
