@@ -6,7 +6,7 @@ use crate::attempt::{AttemptId, SendOutcome};
 use crate::episodes::blackout::Blackout;
 use crate::episodes::closing::{Closer, Evidence};
 use crate::episodes::opening::Opener;
-use crate::episodes::posted::{PostError, Posted, PostedAlert};
+use crate::episodes::posted::{PostError, Posted, PostedAlert, PostedChanges};
 use crate::episodes::retention;
 use crate::episodes::review::Reviews;
 use crate::log::episode::{EndReason, Episode, Kind};
@@ -241,7 +241,10 @@ impl Delivery {
         let stores_alert_log = self.roles.stores_alert_log();
         let unreachable = self.opener.follow_links(view, &self.links);
         let is_resolved = |change: &Transition| !change.alert.state.is_firing();
-        let ends = std::mem::take(&mut self.posted.stated_ends);
+        let PostedChanges {
+            alerts: mut posted,
+            stated_ends: ends,
+        } = self.posted.take_changes(view.now());
         let may_be_hidden = |episode: &Episode, lacks_data| {
             self.blackout.may_hide(view, rules, episode, lacks_data)
         };
@@ -269,7 +272,6 @@ impl Delivery {
                 .map(Output::Record),
         );
 
-        let mut posted = self.posted.take_changes(view.now());
         // Keep a resolved alert only if it still has an open episode. Prometheus keeps posting a resolved alert for a
         // while, and each repeat would otherwise be recorded in history.
         posted.retain(|alert| {

@@ -57,12 +57,27 @@ pub enum PostError {
 
 #[derive(Debug, Default)]
 pub(crate) struct Posted {
-    /// The posted alerts by ID, each with the time at which it ends unless its client renews it.
-    alerts: BTreeMap<String, (Arc<Alert>, Instant)>,
+    /// The posted alerts by ID.
+    alerts: BTreeMap<String, Held>,
     bytes: usize,
     /// The alerts that have begun since the last call to [`Posted::take_changes`].
     begun: Vec<Arc<Alert>>,
-    /// The `endsAt` of each alert that was posted as already resolved since the last step, by alert ID.
+}
+
+#[derive(Debug)]
+struct Held {
+    alert: Arc<Alert>,
+    /// When the alert ends, unless its client renews it.
+    deadline: Instant,
+    /// The `endsAt` of an alert that was posted as already resolved.
+    stated_end: Option<Timestamp>,
+}
+
+/// The alerts that have begun or ended.
+#[derive(Debug, Default)]
+pub(crate) struct PostedChanges {
+    pub(crate) alerts: Vec<Arc<Alert>>,
+    /// The `endsAt` of each alert that was posted as already resolved, by alert ID.
     pub(crate) stated_ends: BTreeMap<String, Timestamp>,
 }
 
@@ -86,10 +101,10 @@ impl Posted {
             return Err(PostError::EndBeforeStart);
         }
         let lifetime = posted.end.map_or(POSTED_LIFETIME, |end| end.since(wall));
-        let past_end = posted.end.filter(|_| lifetime.is_zero());
+        let stated_end = posted.end.filter(|_| lifetime.is_zero());
         let mut alert = describe(posted, sender, wall);
 
-        let old = self.alerts.get(&alert.id).map(|(old, _)| old);
+        let old = self.alerts.get(&alert.id).map(|held| &held.alert);
         let bytes = self.bytes + alert_size(&alert) - old.map_or(0, |old| alert_size(old));
         if alert_size(&alert) > ALERT_BYTES_MAX {
             return Err(PostError::TooLarge);
@@ -105,26 +120,34 @@ impl Posted {
             self.begun.push(Arc::clone(&alert));
         }
         self.bytes = bytes;
-        self.stated_ends
-            .extend(past_end.map(|end| (alert.id.clone(), end)));
-        self.alerts
-            .insert(alert.id.clone(), (alert, now + lifetime));
+        let held = Held {
+            alert,
+            deadline: now + lifetime,
+            stated_end,
+        };
+        self.alerts.insert(held.alert.id.clone(), held);
         Ok(())
     }
 
     /// Returns the alerts that have begun or ended since the last call.
-    pub(crate) fn take_changes(&mut self, now: Instant) -> Vec<Arc<Alert>> {
-        let mut changes = std::mem::take(&mut self.begun);
-        for (_, (mut alert, _)) in self.alerts.extract_if(.., |_, (_, end)| *end <= now) {
-            self.bytes -= alert_size(&alert);
-            Arc::make_mut(&mut alert).state = AlertState::Resolved;
-            changes.push(alert);
+    pub(crate) fn take_changes(&mut self, now: Instant) -> PostedChanges {
+        let mut changes = PostedChanges {
+            alerts: std::mem::take(&mut self.begun),
+            ..PostedChanges::default()
+        };
+        for (id, mut held) in self.alerts.extract_if(.., |_, held| held.deadline <= now) {
+            self.bytes -= alert_size(&held.alert);
+            Arc::make_mut(&mut held.alert).state = AlertState::Resolved;
+            changes.alerts.push(held.alert);
+            changes
+                .stated_ends
+                .extend(held.stated_end.map(|end| (id, end)));
         }
         changes
     }
 
     pub(crate) fn firing(&self) -> impl Iterator<Item = &Arc<Alert>> {
-        self.alerts.values().map(|(alert, _)| alert)
+        self.alerts.values().map(|held| &held.alert)
     }
 }
 
@@ -155,5 +178,32 @@ fn describe(posted: PostedAlert, sender: &Principal, wall: Timestamp) -> Alert {
         annotations,
         labels,
         ..Alert::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::tests::NOW;
+
+    /// A step reads the clock before it gets the lock, so its time can be earlier than that of a post.
+    #[test]
+    fn stated_end_outlasts_a_step_with_an_earlier_time() {
+        let second = Duration::from_secs(1);
+        let end = NOW - second;
+        let alert = PostedAlert {
+            labels: [("alertname".into(), "Disk".into())].into(),
+            end: Some(end),
+            ..PostedAlert::default()
+        };
+        let mut posted = Posted::default();
+        let now = Instant::ZERO + second;
+        posted
+            .add((now, NOW), &Principal::Daemon, alert)
+            .expect("the alert is valid");
+
+        assert!(posted.take_changes(Instant::ZERO).alerts.is_empty());
+        let ends = posted.take_changes(now).stated_ends;
+        assert_eq!(Vec::from_iter(ends.into_values()), [end]);
     }
 }
