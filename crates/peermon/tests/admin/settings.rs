@@ -177,8 +177,11 @@ fn change_that_cannot_be_stored_is_refused() -> Result<()> {
     let key = newest_key(&admin)?;
     // Even root cannot replace a directory with a file.
     let obstacle = admin.state_dir().join("settings");
-    std::fs::remove_file(&obstacle).ok();
-    std::fs::create_dir(&obstacle)?;
+    // The daemon may be saving its first settings.
+    peermon_testbed::eventually("the obstacle", || {
+        std::fs::remove_file(&obstacle).ok();
+        Ok(std::fs::create_dir(&obstacle)?)
+    })?;
     admin.fails("access key rotate", "nothing was changed")?;
     assert_eq!(newest_key(&admin)?, key);
 

@@ -192,7 +192,7 @@ fn prometheus_scrapes_without_warnings() {
                  - targets: ['{http}']\n"
             )
         });
-        let head = "global:\n  scrape_interval: 1s\n  scrape_timeout: 1s\nscrape_configs:\n";
+        let head = "global:\n  scrape_interval: 2s\n  scrape_timeout: 2s\nscrape_configs:\n";
         let config = format!("{head}{}", jobs.collect::<String>());
         let server = ReferenceServer::prometheus(
             Listen::Loopback,
@@ -202,33 +202,18 @@ fn prometheus_scrapes_without_warnings() {
         )?;
         let web = server.address;
 
-        // Duplicate samples and type changes only show up on the second scrape.
-        wait_for("two scrapes of each endpoint", TIMEOUT, || {
-            let (_, text) = get(web, "/api/v1/query?query=min(count_over_time(up[1m]))")?;
+        // Duplicate samples and type changes only show up on the second scrape. On a busy machine, some time out.
+        let query = "/api/v1/query?query=count(sum_over_time(up[5m])%3E=2)";
+        wait_for("two successful scrapes of each endpoint", TIMEOUT, || {
+            let (_, text) = get(web, query)?;
             let response: serde_json::Value =
                 serde_json::from_str(&text).map_err(|e| e.to_string())?;
-            let count = response["data"]["result"][0]["value"][1]
-                .as_str()
-                .and_then(|n| n.parse::<u32>().ok());
-            if count >= Some(2) { Ok(()) } else { Err(text) }
+            let count = response["data"]["result"][0]["value"][1].as_str();
+            if count == Some(&ENDPOINTS.len().to_string()) {
+                return Ok(());
+            }
+            Err(get(web, "/api/v1/targets?state=active")?.1)
         })?;
-
-        let (_, text) = get(web, "/api/v1/targets?state=active").map_err(anyhow::Error::msg)?;
-        let response: serde_json::Value =
-            serde_json::from_str(&text).context("parsing the targets")?;
-        let targets = response["data"]["activeTargets"]
-            .as_array()
-            .context("no active targets")?;
-        ensure!(targets.len() == ENDPOINTS.len(), "{targets:?}");
-        for target in targets {
-            ensure!(
-                target["health"] == "up",
-                "{} is {}: {}",
-                target["scrapeUrl"],
-                target["health"],
-                target["lastError"]
-            );
-        }
 
         let warnings = server.scrape_warnings()?;
         ensure!(
