@@ -47,6 +47,8 @@ pub(crate) enum Basis<'a> {
     Planned {
         claims: &'a Claims,
         refused_by: &'a [NodeId],
+        /// Whether to accept only a GPU that other jobs already share.
+        packs: bool,
     },
 }
 
@@ -125,7 +127,15 @@ pub(crate) fn choose(
         Basis::Bid(claimant) => (claimant.max_nodes, claimant.refused_by),
         Basis::Planned { refused_by, .. } => (n, refused_by),
     };
-    let filter = filter(snapshot, query, refused_by)?;
+    let mut filter = filter(snapshot, query, refused_by)?;
+    match basis {
+        Basis::Planned { packs: true, .. } => filter.require_shared_gpu(),
+        Basis::Bid(_) if query.gpu_share.is_some() => {
+            let message = "a claim holds whole GPUs; leave out `gpu_share`";
+            return Err(Error::BadRequest(message.into()));
+        }
+        _ => {}
+    }
     let order = order(snapshot, query)?;
 
     // Rank the nodes as a group only if the caller will claim several of them.
@@ -257,12 +267,22 @@ fn requirements(query: &BestQuery) -> Result<Requirements, Error> {
         .as_ref()
         .map(|z| z.parse().map_err(|e| bad_parameter("zone", &e)))
         .transpose()?;
+    if let Some(bytes) = query.gpu_share
+        && (!(bytes.is_finite() && bytes >= 1.0)
+            || query.gpu_count() != 1
+            || query.gpu_mem.is_some())
+    {
+        let message = "`gpu_share` is a number of bytes on one GPU; leave out `gpus` and `gpu_mem`";
+        return Err(Error::BadRequest(message.into()));
+    }
+    let gpus = crate::gpus::required(query);
     Ok(Requirements {
         cpus: query.cpus,
         mem: query.mem,
-        gpus: Some(query.gpu_count()),
-        gpu_mem: query.gpu_mem,
-        gpu_model: query.gpu_model.clone(),
+        gpus: Some(gpus.count),
+        gpu_mem: gpus.memory,
+        gpu_model: gpus.model,
+        gpu_sharing: gpus.sharing,
         refused_by: Vec::new(),
         labels,
         zone,

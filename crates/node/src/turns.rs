@@ -5,7 +5,7 @@
 //! starts only its own. The plans need not agree, because the nodes still grant their own resources.
 //!
 //! A job that does not fit reserves its request on as many nodes as it needs. Later jobs can use
-//! what is left there, and all other nodes.
+//! what is left there, and all other nodes. If the job needs a GPU, those nodes take no further shares of GPUs.
 
 mod obstacles;
 #[cfg(test)]
@@ -13,7 +13,7 @@ mod tests;
 
 pub use obstacles::{Obstacles, impossible, obstacles};
 
-use crate::best;
+use crate::{best, gpus};
 use peermon_api::{BestQuery, BestResponse, Error, ExcludedNode};
 use peermon_model::{Extension, Instant, NodeId, Resources, Snapshot, Timestamp};
 use peermon_placement::{Claimed, Claims, GrantSummary, Machine};
@@ -76,12 +76,15 @@ impl Ticket {
             == (&other.query, other.is_supervised, &other.avoided)
     }
 
-    /// Returns what the job asks of each node.
+    /// Returns what the job asks of each node, besides a share of a GPU.
     pub fn request(&self) -> Resources {
         Resources {
             cpus: self.query.cpus.unwrap_or(0).into(),
             mem: self.query.mem.unwrap_or(0.0),
-            gpus: self.query.gpu_count().into(),
+            gpus: match self.query.gpu_share {
+                Some(_) => 0.0,
+                None => self.query.gpu_count().into(),
+            },
         }
     }
 
@@ -105,7 +108,18 @@ impl Ticket {
 #[derive(Clone, Debug, Default)]
 pub struct Shares {
     capacity: Resources,
-    held: BTreeMap<String, Resources>,
+    /// The memory of all GPUs, in bytes.
+    gpu_memory: f64,
+    held: BTreeMap<String, Held>,
+}
+
+/// What one user's running jobs hold.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Held {
+    /// The CPUs, the memory and the whole GPUs.
+    pub resources: Resources,
+    /// The memory on shared GPUs, in bytes.
+    pub gpu_share: f64,
 }
 
 impl Shares {
@@ -118,33 +132,45 @@ impl Shares {
             shares.capacity.cpus += machine.cpus;
             shares.capacity.mem += machine.memory;
             shares.capacity.gpus += machine.gpus;
+            shares.gpu_memory += node.record.facts.number("gpu.mem.total").unwrap_or(0.0);
             for sum in GrantSummary::of(&node.record).unwrap_or_default().users {
-                shares.add(&sum.user, sum.resources(), 1);
+                shares.add(&sum.user, sum.resources(), sum.gpu_share as f64, 1);
             }
         }
         shares
     }
 
-    /// Returns the largest fraction that `user` holds of the CPUs, the memory or the GPUs.
+    /// Returns the largest fraction that `user` holds of the CPUs, the memory or the GPUs. Shares of GPUs count by their
+    /// memory.
     pub fn dominant(&self, user: &str) -> f64 {
-        let held = self.held.get(user).copied().unwrap_or_default();
+        let Held {
+            resources: held,
+            gpu_share,
+        } = self.held.get(user).copied().unwrap_or_default();
         let fraction = |held: f64, all: f64| if all > 0.0 { held / all } else { 0.0 };
         fraction(held.cpus, self.capacity.cpus)
             .max(fraction(held.mem, self.capacity.mem))
-            .max(fraction(held.gpus, self.capacity.gpus))
+            .max(fraction(held.gpus, self.capacity.gpus) + fraction(gpu_share, self.gpu_memory))
     }
 
     /// Returns the users who hold something, with the amounts.
-    pub fn users(&self) -> impl Iterator<Item = (&str, Resources)> {
-        let users = self.held.iter().filter(|(_, held)| !held.is_empty());
+    pub fn users(&self) -> impl Iterator<Item = (&str, Held)> {
+        let users = self.held.iter();
+        let users = users.filter(|(_, held)| !held.resources.is_empty());
         users.map(|(user, held)| (user.as_str(), *held))
     }
 
-    fn add(&mut self, user: &str, each: Resources, nodes: usize) {
+    fn add_job(&mut self, ticket: &Ticket, nodes: usize) {
+        let gpu_share = ticket.query.gpu_share.unwrap_or(0.0);
+        self.add(&ticket.user, ticket.weight(), gpu_share, nodes);
+    }
+
+    fn add(&mut self, user: &str, each: Resources, gpu_share: f64, nodes: usize) {
         let held = self.held.entry(user.into()).or_default();
-        held.cpus += each.cpus * nodes as f64;
-        held.mem += each.mem * nodes as f64;
-        held.gpus += each.gpus * nodes as f64;
+        held.resources.cpus += each.cpus * nodes as f64;
+        held.resources.mem += each.mem * nodes as f64;
+        held.resources.gpus += each.gpus * nodes as f64;
+        held.gpu_share += gpu_share * nodes as f64;
     }
 }
 
@@ -182,7 +208,7 @@ pub fn order(mut shares: Shares, tickets: &[Ticket]) -> Vec<&Ticket> {
     let mut line = Line::new(tickets.iter());
     let mut order = Vec::new();
     while let Some(ticket) = line.next(&shares) {
-        shares.add(&ticket.user, ticket.weight(), ticket.query.n);
+        shares.add_job(ticket, ticket.query.n);
         order.push(ticket);
     }
     order
@@ -225,9 +251,13 @@ impl<'a> Planner<'a> {
     }
 
     /// Counts a grant that the table does not show yet.
-    pub fn add_grant(&mut self, node: NodeId, user: &str, weight: Resources) {
-        self.shares.add(user, weight, 1);
-        self.take(node, weight);
+    pub fn add_grant(&mut self, node: NodeId, ticket: &Ticket) {
+        self.shares.add_job(ticket, 1);
+        self.take(node, ticket.weight());
+        if ticket.query.gpu_share.is_some() {
+            let share = gpus::required(&ticket.query);
+            self.taken.add_gpu_share(node, share);
+        }
     }
 
     /// Returns a decision for each ticket, in the order of their turns.
@@ -244,7 +274,7 @@ impl<'a> Planner<'a> {
                 decisions.push((ticket, Decision::Wait(Vec::new())));
                 continue;
             }
-            let decision = match self.rank(ticket, false) {
+            let decision = match self.find(ticket) {
                 Ok(found) if found.best.len() == ticket.query.n => self.start(ticket, found),
                 Ok(_) => {
                     blocked.push(ticket);
@@ -264,10 +294,10 @@ impl<'a> Planner<'a> {
         let mut line = Line::new(tickets.iter().filter(|ticket| !ticket.waits));
         while let Some(ticket) = line.next(&self.shares) {
             let needed = if ticket.needs_all { ticket.query.n } else { 1 };
-            let decision = match self.rank(ticket, false) {
+            let decision = match self.find(ticket) {
                 Ok(found) if found.best.len() >= needed => self.start(ticket, found),
                 _ => self
-                    .rank(ticket, true)
+                    .rank(ticket, Pass::Explained)
                     .map_or_else(Decision::Invalid, Decision::NoRoom),
             };
             decisions.push((ticket, decision));
@@ -275,20 +305,31 @@ impl<'a> Planner<'a> {
         decisions
     }
 
-    fn rank(&self, ticket: &Ticket, explain: bool) -> Result<BestResponse, Error> {
+    /// Returns the best nodes. A share takes a free GPU only if those that are already shared have no room.
+    fn find(&self, ticket: &Ticket) -> Result<BestResponse, Error> {
+        if ticket.query.gpu_share.is_some() {
+            let found = self.rank(ticket, Pass::Packed)?;
+            if found.best.len() == ticket.query.n {
+                return Ok(found);
+            }
+        }
+        self.rank(ticket, Pass::Plain)
+    }
+
+    fn rank(&self, ticket: &Ticket, pass: Pass) -> Result<BestResponse, Error> {
         rank(
             self.table,
             ticket,
             self.now,
             &self.taken,
             &self.avoided,
-            explain,
+            pass,
         )
     }
 
     fn start(&mut self, ticket: &Ticket, found: BestResponse) -> Decision {
         for node in found.best.iter().filter_map(|node| node.id.parse().ok()) {
-            self.add_grant(node, &ticket.user, ticket.weight());
+            self.add_grant(node, ticket);
         }
         Decision::Start(found)
     }
@@ -304,8 +345,16 @@ impl<'a> Planner<'a> {
             return Vec::new();
         }
         nodes.truncate(ticket.query.n);
+        // A share reserves a whole GPU, because any of the node's may be the first to have room.
+        let reserved = Resources {
+            gpus: ticket.query.gpu_count().into(),
+            ..ticket.weight()
+        };
         for node in &nodes {
-            self.take(*node, ticket.weight());
+            self.take(*node, reserved);
+            if reserved.gpus > 0.0 {
+                self.taken.close_to_shares(*node);
+            }
         }
         nodes
     }
@@ -315,6 +364,16 @@ impl<'a> Planner<'a> {
     }
 }
 
+/// The kinds of ranking.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Plain,
+    /// It has only the nodes with room on a GPU that is already shared.
+    Packed,
+    /// It has the reasons for the nodes that are left out.
+    Explained,
+}
+
 /// Ranks the nodes for a job, without those that cannot start it and those that have `refused` a grant.
 fn rank(
     table: &Snapshot,
@@ -322,16 +381,17 @@ fn rank(
     now: Instant,
     claims: &Claims,
     refused: &[NodeId],
-    explain: bool,
+    pass: Pass,
 ) -> Result<BestResponse, Error> {
     let query = BestQuery {
-        explain,
+        explain: pass == Pass::Explained,
         ..ticket.query.clone()
     };
     let unusable = ticket.unusable(table);
     let basis = best::Basis::Planned {
         claims,
         refused_by: &[refused, &ids(&unusable)].concat(),
+        packs: pass == Pass::Packed,
     };
     let (mut found, _) = best::choose(table, &query, now, ticket.seed(), basis)?;
     for node in &mut found.left_out {

@@ -7,7 +7,7 @@ use peermon_api::{
     BestNode, BestQuery, BestResponse, ClaimRequest, ClaimTerms, ClaimView, Connection,
     ConnectionExt, ListClaims,
 };
-use peermon_node::gpus::{GpuRequirement, pick};
+use peermon_node::gpus::{pick, required};
 use std::time::{Duration, Instant};
 
 /// The time before a failed renewal is repeated.
@@ -73,12 +73,7 @@ pub(crate) fn unclaimed_devices(
     let list = api.call(&ListGpus {
         nodes: Some(node.name.clone()),
     })?;
-    let required = GpuRequirement {
-        count: query.gpu_count(),
-        memory: query.gpu_mem,
-        model: query.gpu_model.clone(),
-    };
-    Ok(pick(&list.gpus, &required).unwrap_or_default())
+    Ok(pick(&list.gpus, &required(query)).unwrap_or_default())
 }
 
 /// A claim of a running command. It is renewed if it has GPUs, which a job may not use at once.

@@ -149,6 +149,7 @@ impl SelectionArgs {
             gpus: self.gpus,
             gpu_mem: self.gpu_mem,
             gpu_model: self.gpu_model.clone(),
+            gpu_share: None,
             label: self.label.clone(),
             zone: self.zone.clone(),
             conditions: self.conditions.clone(),

@@ -128,6 +128,7 @@ fn client_results_match_direct_service_calls() {
                 gpus: Some(0),
                 gpu_mem: Some(1e300),
                 gpu_model: Some("a 100".into()),
+                gpu_share: Some(15e9),
                 label: vec!["a".into(), "b=c d".into()],
                 zone: Some("rack-7".into()),
                 conditions: vec!["x < 5%".into()],

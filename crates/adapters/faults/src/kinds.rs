@@ -60,7 +60,9 @@ macro_rules! kinds {
     };
 }
 
-const RESET_GPU: &str = "Reset the GPU or reboot the node. If the fault returns, replace the GPU.";
+/// The daemon keeps a GPU open, which prevents a reset.
+const RESET_GPU: &str =
+    "Reboot the node, or stop peermon and reset the GPU. If the fault returns, replace the GPU.";
 const REBOOT: &str = "Reboot the node. If the fault returns, replace the GPU.";
 const FIND_DEVICE: &str =
     "Reseat or replace it. If it was removed on purpose, acknowledge the fault.";
@@ -80,7 +82,7 @@ kinds! {
     GPU_NVLINK_ERROR = "gpu" "nvlink_error", Avoid, Clears::AtReboot,
         "Reboot the node. If the fault returns, have its NVLink connections inspected.";
     GPU_NEEDS_RESET = "gpu" "needs_reset", Device, Clears::AtReboot,
-        "Run `nvidia-smi --gpu-reset` and acknowledge the fault, or reboot the node.";
+        "Reboot the node. Or stop peermon, run `nvidia-smi --gpu-reset`, start peermon, and acknowledge the fault.";
     GPU_NEEDS_REBOOT = "gpu" "needs_reboot", Avoid, Clears::AtReboot, REBOOT;
     GPU_NOT_STARTED = "gpu" "not_started", Record, Clears::AtReboot,
         "Find the cause with `journalctl -k`. If the driver supports the GPU, power-cycle the node.";
@@ -97,14 +99,14 @@ kinds! {
         "Find the cause with `journalctl -k -g amdgpu`.";
     GPU_ECC = "gpu" "ecc", Device, Clears::WhenGone, RESET_GPU;
     GPU_REMAP_PENDING = "gpu" "remap_pending", Device, Clears::WhenGone,
-        "Reset the GPU or reboot the node, so that it stops using the bad memory.";
+        "Reboot the node, or stop peermon and reset the GPU, so that it stops using the bad memory.";
     GPU_REMAP_FAILED = "gpu" "remap_failed", Device, Clears::WhenGone, "Replace the GPU.";
     GPU_SLOWDOWN = "gpu" "slowdown", Device, TEN_MINUTES,
         "Check the GPU's cooling and the node's power supplies.";
     GPU_PCIE_WIDTH = "gpu" "pcie_width", Device, Clears::WhenGone,
         "Reseat the GPU and its riser. If the slot has no more lanes, acknowledge the fault.";
     GPU_NVLINK_DOWN = "gpu" "nvlink_down", Device, Clears::WhenGone,
-        "See `nvidia-smi nvlink --status`, and reset the GPU.";
+        "See `nvidia-smi nvlink --status`. Stop peermon, and reset the GPU.";
     GPU_INCOMPLETE = "gpu" "incomplete", Record, Clears::WhenGone,
         "Compare `nvidia-smi topo -m` with a like node. If this is intended, acknowledge the fault.";
 

@@ -1,9 +1,10 @@
 //! Ends jobs without their node's daemon. The kernel decides whose processes the user may end.
 
 use crate::client::Cancellation;
-use crate::family::{self, GRACE, KILL_INTERVAL, KILL_TIME};
+use crate::family::{self, KILL_INTERVAL, KILL_TIME};
 use crate::process::{self, Stat};
 use crate::{COMMAND, JOB_ID_VARIABLE};
+use peermon_job_report::GRACE;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;

@@ -4,7 +4,7 @@
 //! supervisor                       client
 //! GREETING                ─►                 ssh has logged in
 //!                         ◄─  Prepare
-//! Ready, or Refused       ─►                 the node can run the job as asked
+//! Port, Ready, or Refused ─►                 the node can run the job as asked
 //!                         ◄─  Go             nothing can have run before this
 //! Started, or Refused     ─►
 //! Output, Consumed        ◄►  Input          unless the job is detached
@@ -36,6 +36,9 @@ pub enum Order {
     Go {
         /// Whether the node's daemon must agree. Otherwise it must only not object.
         needs_daemon: bool,
+        /// Further variables, which depend on the job's other nodes.
+        #[serde(default)]
+        variables: Vec<(String, String)>,
     },
     /// Standard input.
     Input(#[serde(with = "serde_bytes")] Vec<u8>),
@@ -45,15 +48,33 @@ pub enum Order {
     Close(Stream),
     /// Send the job SIGINT.
     Interrupt,
+    /// End the job, because it has failed on another node.
+    Abort,
     /// The client's terminal has a new size.
     Resize(TerminalSize),
     /// In place of a job: end the user's processes of the jobs with these IDs.
     Cancel(Vec<String>),
+    /// In place of a job: send a file as [`Notice::Output`], and then [`Notice::Shown`].
+    Show(Excerpt),
+}
+
+/// The part of a file to show.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Excerpt {
+    /// The file's absolute path.
+    pub path: String,
+    /// The number of lines before its end with which to begin, or `None` for all.
+    pub lines: Option<u64>,
+    /// Whether to go on sending what is appended, until [`Order::EndOfInput`].
+    pub follows: bool,
 }
 
 /// A message from the supervisor.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Notice {
+    /// A TCP port that is free here.
+    Port(u16),
     /// The job can run here.
     Ready,
     /// The job has not started, and will not.
@@ -73,6 +94,8 @@ pub enum Notice {
     Ended(JobOutcome),
     /// The answer to [`Order::Cancel`], by job ID.
     Cancelled(BTreeMap<String, Cancellation>),
+    /// The end of the answer to [`Order::Show`], with the reason if the file could not be read.
+    Shown(Option<String>),
 }
 
 /// An output stream of a job.

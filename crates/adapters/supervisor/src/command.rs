@@ -15,6 +15,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 /// The supervisor's ends of a job's standard streams.
 pub(crate) enum Ends {
@@ -32,6 +33,7 @@ pub(crate) enum Ends {
 pub(crate) struct Prepared {
     command: Command,
     pub(crate) ends: Ends,
+    pub(crate) time_limit: Option<Duration>,
 }
 
 impl Prepared {
@@ -61,7 +63,11 @@ impl Prepared {
             }
         };
         isolate(&mut command, limits, matches!(ends, Ends::Terminal(_)));
-        Ok(Prepared { command, ends })
+        Ok(Prepared {
+            command,
+            ends,
+            time_limit: spec.time_limit,
+        })
     }
 
     /// Returns the path of the job's output file, if it has one.
@@ -73,12 +79,12 @@ impl Prepared {
     }
 
     /// Starts the command as the leader of a new session. Returns its ID, or why it cannot be executed.
-    pub(crate) fn spawn(mut self) -> (io::Result<Pid>, Ends) {
+    pub(crate) fn spawn(mut self, variables: Vec<(String, String)>) -> (io::Result<Pid>, Ends) {
         if let Ends::File(file, _) = &self.ends {
             // This fails for a device, such as /dev/null.
             file.set_len(0).ok();
         }
-        let child = self.command.spawn();
+        let child = self.command.envs(variables).spawn();
         // The supervisor must not keep a file system busy after the job.
         std::env::set_current_dir("/").ok();
         (child.map(|child| Pid::from_child(&child)), self.ends)

@@ -2,7 +2,7 @@
 //!
 //! The supervisor sends a [`Challenge`], and the daemon a [`Proof`]. The supervisor then sends a
 //! [`Report`] whenever the job changes, and again on each new connection. The daemon answers each
-//! with a [`Verdict`], and sends [`Verdict::Cancel`] unasked. The open connection shows that the
+//! with a [`Verdict`], and sends [`Verdict::Cancel`] and [`Verdict::Abort`] unasked. The open connection shows that the
 //! supervisor is alive, even if the daemon cannot see other users' processes.
 //!
 //! The socket is abstract, so it is also reachable from the host of a container that has the host's
@@ -81,6 +81,8 @@ pub enum Verdict {
     Proceed,
     /// The job has been cancelled.
     Cancel,
+    /// The job has failed on another node.
+    Abort,
     /// The outcome is saved.
     Saved,
     /// The daemon has no grant for the job.

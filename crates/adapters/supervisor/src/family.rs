@@ -5,8 +5,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// The time between SIGTERM and SIGKILL, in which a program can save its state.
-pub(crate) const GRACE: Duration = Duration::from_secs(10);
 /// The time after which a process that SIGKILL has not ended is given up.
 pub(crate) const KILL_TIME: Duration = Duration::from_secs(5);
 /// The time between two rounds of SIGKILL. A process can start another just before it is killed.

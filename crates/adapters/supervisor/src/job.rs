@@ -1,8 +1,8 @@
 //! Follows the processes of a running job until the last has ended.
 
-use crate::family::{self, GRACE, KILL_INTERVAL, KILL_TIME};
+use crate::family::{self, KILL_INTERVAL, KILL_TIME};
 use crate::process::Stat;
-use peermon_job_report::JobOutcome;
+use peermon_job_report::{GRACE, JobOutcome};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process_group, wait};
 use signal_hook::consts::SIGINT;
@@ -27,6 +27,8 @@ enum Phase {
 /// The processes of a job, which are the supervisor's descendants.
 pub(crate) struct Job {
     command: Pid,
+    /// Its time limit, and when it reaches that.
+    limit: Option<(Duration, Instant)>,
     phase: Phase,
     status: Option<WaitStatus>,
     /// The outcome if the command was told to end.
@@ -37,9 +39,10 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    pub(crate) fn new(command: Pid) -> Job {
+    pub(crate) fn new(command: Pid, time_limit: Option<Duration>) -> Job {
         Job {
             command,
+            limit: time_limit.and_then(|limit| Some((limit, Instant::now().checked_add(limit)?))),
             phase: Phase::Running,
             status: None,
             imposed: None,
@@ -51,7 +54,7 @@ impl Job {
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.phase {
-            Phase::Running => None,
+            Phase::Running => self.limit.map(|(_, at)| at),
             Phase::Straggling(at) | Phase::Terminating(at) => Some(at),
             Phase::Killing(_) => Some(Instant::now() + KILL_INTERVAL),
         }
@@ -74,6 +77,12 @@ impl Job {
             Phase::Running if self.status.is_some() => {
                 self.phase = Phase::Straggling(now + STRAGGLER_TIME);
             }
+            Phase::Running => {
+                if let Some((limit, _)) = self.limit.filter(|(_, at)| *at <= now) {
+                    self.imposed = Some(JobOutcome::timed_out(limit));
+                    self.terminate();
+                }
+            }
             Phase::Straggling(at) if at <= now => {
                 self.has_stragglers = true;
                 self.terminate();
@@ -84,7 +93,7 @@ impl Job {
             }
             Phase::Killing(until) if until <= now => self.has_survivors = true,
             Phase::Killing(_) => family::kill(&descendants()),
-            Phase::Running | Phase::Straggling(_) | Phase::Terminating(_) => {}
+            Phase::Straggling(_) | Phase::Terminating(_) => {}
         }
         !self.has_survivors
     }
@@ -107,6 +116,13 @@ impl Job {
         if self.advance() && matches!(self.phase, Phase::Running) {
             self.imposed = Some(outcome);
             self.terminate();
+        }
+    }
+
+    /// Ends the job because another of its parts has failed. After Ctrl-C, each part may take its time to save its state.
+    pub(crate) fn abort(&mut self) {
+        if !self.is_interrupted {
+            self.end(JobOutcome::aborted());
         }
     }
 

@@ -15,6 +15,7 @@ mod cancel;
 pub mod client;
 mod command;
 pub mod daemon;
+mod excerpt;
 mod family;
 pub mod frame;
 mod job;

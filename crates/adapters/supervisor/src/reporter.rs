@@ -106,8 +106,8 @@ impl Reporter {
     }
 
     /// Stays connected until the daemon has saved the outcome, or has no use for it. Call it after a
-    /// report of the start or of the end.
-    pub(crate) fn follow(&self, on_cancel: impl Fn()) {
+    /// report of the start or of the end. `on_end` gets each verdict that ends the job.
+    pub(crate) fn follow(&self, on_end: impl Fn(Verdict)) {
         let mut pauses = PAUSES;
         let mut connection = match &self.state.lock().connection {
             Some(connection) => connection.try_clone(),
@@ -119,7 +119,7 @@ impl Reporter {
                 while let Ok(verdict) = frame::read(&mut daemon) {
                     match verdict {
                         Verdict::Proceed => pauses = PAUSES,
-                        Verdict::Cancel => on_cancel(),
+                        Verdict::Cancel | Verdict::Abort => on_end(verdict),
                         Verdict::Saved | Verdict::Unknown => return,
                     }
                 }

@@ -1,7 +1,9 @@
 //! The course of one job: its checks, its start, the end of its processes, and its last report.
 
-use crate::client::{GREETING, Notice, Order, Refusal, RefusalKind, Stream};
+use crate::client::{Excerpt, GREETING, Notice, Order, Refusal, RefusalKind, Stream};
 use crate::command::{Ends, Prepared};
+use crate::daemon::Verdict;
+use crate::excerpt::Reader;
 use crate::job::Job;
 use crate::reporter::Reporter;
 use crate::spec::Spec;
@@ -13,8 +15,9 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 use std::fs::File;
 use std::io::{self, BufReader, Write};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::AsFd;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -22,6 +25,8 @@ use std::time::{Duration, Instant};
 const REPORT_TIME: Duration = Duration::from_hours(7 * 24);
 /// The same after SIGTERM, so that the supervisor does not delay a shutdown.
 const REPORT_TIME_AT_SHUTDOWN: Duration = Duration::from_secs(3);
+/// The time between two looks at a file that is followed. inotify misses what another machine writes.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
 
 enum Event {
     Order(Order),
@@ -52,6 +57,11 @@ pub(crate) fn run(id: &str) -> io::Result<()> {
     match supervisor.next_order() {
         Some(Order::Prepare(spec)) => supervisor.run_job(*spec)?,
         Some(Order::Cancel(ids)) => supervisor.outbox.send(&Notice::Cancelled(cancel::run(ids))),
+        Some(Order::Show(excerpt)) => {
+            let error = supervisor.show(&excerpt).err();
+            let reason = error.map(|error| error.to_string());
+            supervisor.outbox.send(&Notice::Shown(reason));
+        }
         _ => {}
     }
     supervisor.release_login()?;
@@ -118,6 +128,23 @@ impl Supervisor<'_> {
         self.outbox.send(&Notice::Refused(refusal));
     }
 
+    fn show(&self, excerpt: &Excerpt) -> io::Result<()> {
+        let mut reader = Reader::open(excerpt)?;
+        let mut follows = excerpt.follows;
+        loop {
+            while let Some(bytes) = reader.next()? {
+                if !self.outbox.try_send(&Notice::Output(Stream::Out, bytes)) {
+                    return Ok(());
+                }
+            }
+            if !follows {
+                return Ok(());
+            }
+            let event = self.events.recv_timeout(FOLLOW_INTERVAL);
+            follows = matches!(event, Err(RecvTimeoutError::Timeout));
+        }
+    }
+
     fn run_job(&mut self, mut spec: Spec) -> io::Result<()> {
         let contact = spec.contact.take();
         let prepared = match Prepared::new(self.id, spec) {
@@ -130,8 +157,15 @@ impl Supervisor<'_> {
         let reporter = contact
             .map(|contact| Reporter::new(self.id, contact, prepared.output()))
             .transpose()?;
+        if let Ok(port) = free_port() {
+            self.outbox.send(&Notice::Port(port));
+        }
         self.outbox.send(&Notice::Ready);
-        let Some(Order::Go { needs_daemon }) = self.next_order() else {
+        let Some(Order::Go {
+            needs_daemon,
+            variables,
+        }) = self.next_order()
+        else {
             return Ok(());
         };
 
@@ -143,12 +177,18 @@ impl Supervisor<'_> {
             self.refuse(refusal);
             return self.follow(reporter);
         }
-        self.execute(prepared, reporter.as_ref())
+        self.execute(prepared, variables, reporter.as_ref())
     }
 
-    fn execute(&mut self, prepared: Prepared, reporter: Option<&Reporter>) -> io::Result<()> {
+    fn execute(
+        &mut self,
+        prepared: Prepared,
+        variables: Vec<(String, String)>,
+        reporter: Option<&Reporter>,
+    ) -> io::Result<()> {
         let output = prepared.output();
-        let (command, ends) = prepared.spawn();
+        let time_limit = prepared.time_limit;
+        let (command, ends) = prepared.spawn(variables);
         if let Some(reporter) = reporter {
             let group = command.as_ref().map_or(0, |pid| pid.as_raw_pid());
             reporter.report_start(group.cast_unsigned());
@@ -168,7 +208,7 @@ impl Supervisor<'_> {
         let mut remarks = Vec::new();
         let outcome = match command {
             Ok(command) => {
-                let mut job = Job::new(command);
+                let mut job = Job::new(command, time_limit);
                 self.watch(&mut job, &mut relay, file.is_some());
                 remarks.extend(job.remark(self.id));
                 job.outcome()
@@ -209,7 +249,13 @@ impl Supervisor<'_> {
         let reporter = reporter.clone();
         let sender = self.sender.clone();
         thread::Builder::new().spawn(move || {
-            reporter.follow(|| drop(sender.send(Event::Cancel)));
+            reporter.follow(|verdict| {
+                let event = match verdict {
+                    Verdict::Abort => Event::Order(Order::Abort),
+                    _ => Event::Cancel,
+                };
+                sender.send(event).ok();
+            });
             sender.send(Event::Reported).ok();
         })?;
         self.is_reported = false;
@@ -222,6 +268,7 @@ impl Supervisor<'_> {
             let timeout = job.deadline().map_or(Duration::MAX, time_until);
             match self.events.recv_timeout(timeout) {
                 Ok(Event::Order(Order::Interrupt) | Event::Signal(SIGINT)) => job.interrupt(),
+                Ok(Event::Order(Order::Abort)) => job.abort(),
                 Ok(Event::Order(order)) => {
                     if relay.is_ctrl_c(&order) {
                         job.note_interrupt();
@@ -265,6 +312,11 @@ impl Supervisor<'_> {
             }
         }
     }
+}
+
+fn free_port() -> io::Result<u16> {
+    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    Ok(listener.local_addr()?.port())
 }
 
 fn time_until(deadline: Instant) -> Duration {

@@ -4,6 +4,7 @@ use crate::daemon::Contact;
 use crate::limits::Limit;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
+use std::time::Duration;
 
 /// One node's part of a job. Only the client and the supervisor ever have it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -19,6 +20,8 @@ pub struct Spec {
     pub umask: u32,
     /// The resource limits. Others are those of the login.
     pub limits: Vec<Limit>,
+    /// The time after which it is ended.
+    pub time_limit: Option<Duration>,
     /// Where its input and output are.
     pub streams: Streams,
     /// How to report to the daemon, or `None` if the job has no record.

@@ -31,8 +31,14 @@ impl Outbox {
 
     /// Sends a message, unless the client has gone.
     pub(crate) fn send(&self, notice: &Notice) {
+        self.try_send(notice);
+    }
+
+    /// Sends a message, and returns whether the client is still there.
+    pub(crate) fn try_send(&self, notice: &Notice) -> bool {
         let mut output = self.0.lock();
         output.take_if(|output| frame::write(output, notice).is_err());
+        output.is_some()
     }
 
     pub(crate) fn close(&self) {

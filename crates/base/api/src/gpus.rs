@@ -5,7 +5,7 @@
 
 use crate::{Call, Route};
 use peermon_model::Unit::{Bytes, Celsius, Count, Hertz, Ratio, Seconds, Watts};
-use peermon_model::{Metric, Unit, Workload};
+use peermon_model::{Metric, Timestamp, Unit, Workload};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +25,14 @@ gpu_metrics! {
         ["gpu", "vendor", "model", "uuid", "pci", "visible_as", "driver", "firmware"],
         "Identity of the GPU. Always 1.");
     BUSY = ("device_busy_ratio", Ratio, ["gpu"], "Fraction of time the GPU was busy.");
+    SM_ACTIVE = ("sm_active_ratio", Ratio, ["gpu"],
+        "Mean fraction of the GPU's multiprocessors that had work.");
+    TENSOR_ACTIVE = ("tensor_active_ratio", Ratio, ["gpu"],
+        "Fraction of time the GPU's tensor cores were working.");
+    MEMORY_ACTIVE = ("mem_active_ratio", Ratio, ["gpu"],
+        "Fraction of the GPU's memory bandwidth in use.");
+    EXCLUSIVE = ("exclusive", Unit::None, ["gpu"],
+        "1 if the GPU's compute mode allows only one process. Absent otherwise.");
     MEMORY_USED = ("device_mem_used_bytes", Bytes, ["gpu"], "Memory in use on the GPU.");
     MEMORY_TOTAL = ("device_mem_total_bytes", Bytes, ["gpu"], "Total memory of the GPU.");
     SHARES_HOST_MEMORY = ("shares_host_memory", Unit::None, ["gpu"],
@@ -37,11 +45,19 @@ gpu_metrics! {
     HOLDER = ("holder_procs", Count, ["gpu", "kind", "id", "name", "user"],
         "Number of compute processes on the GPU, by workload and user. 0 for a job that holds it \
          without one.");
+    HOLDER_MEMORY = ("holder_mem_bytes", Bytes, ["gpu", "kind", "id", "name", "user"],
+        "GPU memory of the compute processes, by workload and user.");
+    HOLDER_BUSY = ("holder_busy_ratio", Ratio, ["gpu", "kind", "id", "name", "user"],
+        "Fraction of time the GPU worked for a workload. Only on a GPU with several processes.");
     HELD_IDLE = ("held_idle_seconds", Seconds, ["gpu"],
         "Time for which the GPU has been held without being used.");
     USER_HELD = ("user_held", Count, ["user"], "Number of GPUs that the user holds.");
     USER_HELD_IDLE = ("user_held_idle", Count, ["user"],
         "Number of GPUs that the user holds but does not use.");
+    USER_POWER = ("user_power_watts", Watts, ["user"],
+        "Power draw of the GPUs that the user holds.");
+    USER_SM_ACTIVE = ("user_sm_active_ratio", Ratio, ["user"],
+        "Mean fraction of the multiprocessors that had work, on the GPUs that the user holds.");
 }
 
 /// The `vendor` of NVIDIA's GPUs.
@@ -142,7 +158,7 @@ pub struct GpuStatus {
     pub visible_as: String,
     /// Whether it can be given to a job.
     pub state: GpuState,
-    /// Why it is unavailable, faulty, lost or unknown.
+    /// Why it is unavailable, faulty, lost or unknown, or which job exceeds its share.
     pub reason: Option<String>,
     /// Fraction of time busy.
     pub busy: Option<f64>,
@@ -159,6 +175,29 @@ pub struct GpuStatus {
     /// Seconds for which it has been in the state `held`. Null in other states, and if its
     /// utilisation is unknown.
     pub idle_seconds: Option<f64>,
+    /// Mean fraction of its multiprocessors that had work.
+    pub sm_active: Option<f64>,
+    /// Whether its compute mode allows only one process, so that jobs cannot share it.
+    #[serde(default)]
+    pub is_exclusive: bool,
+    /// The jobs that have asked for a part of its memory.
+    #[serde(default)]
+    pub shares: Vec<GpuShare>,
+    /// When its jobs will have ended at the latest, in Unix seconds. Null unless each has a time limit.
+    pub free_by: Option<Timestamp>,
+}
+
+/// The part of a GPU's memory that one job has been granted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GpuShare {
+    /// The job's ID.
+    pub job: String,
+    /// Its owner.
+    pub user: String,
+    /// The memory that it asked for, in bytes.
+    pub granted: u64,
+    /// The memory that it uses, in bytes. Null if the node cannot see its processes on the GPU.
+    pub used: Option<u64>,
 }
 
 impl GpuStatus {
@@ -206,6 +245,8 @@ pub struct GpuHolder {
     pub workload: Option<Workload>,
     /// How the GPU is held.
     pub through: HeldThrough,
+    /// The GPU memory of its processes, in bytes.
+    pub memory: Option<u64>,
 }
 
 /// The ways to hold a GPU.

@@ -26,6 +26,7 @@ pub mod gpus;
 pub mod hardware;
 mod health;
 pub mod history;
+pub mod job_message;
 mod journal;
 pub mod kernel_log;
 mod known;

@@ -270,7 +270,7 @@ pub struct BestQuery {
     /// Minimum available memory in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mem: Option<f64>,
-    /// Number of free GPUs. Defaults to 1 if `gpu_mem` or `gpu_model` is set.
+    /// Number of free GPUs. Defaults to 1 if `gpu_mem`, `gpu_model` or `gpu_share` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpus: Option<u32>,
     /// Minimum free memory of each GPU, in bytes.
@@ -279,6 +279,9 @@ pub struct BestQuery {
     /// Text in the vendor and model name of each GPU, such as `a100`. Case is ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpu_model: Option<String>,
+    /// Bytes of memory on one GPU, which the job shares with others that ask for this. Claims cannot have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpu_share: Option<f64>,
     /// Required labels, as `KEY` or `KEY=VALUE`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub label: Vec<String>,
@@ -309,7 +312,9 @@ impl BestQuery {
 
     /// Returns the number of GPUs that each node must have free.
     pub fn gpu_count(&self) -> u32 {
-        let is_implied = self.gpu_mem.is_some_and(|bytes| bytes > 0.0) || self.gpu_model.is_some();
+        let is_implied = self.gpu_mem.is_some_and(|bytes| bytes > 0.0)
+            || self.gpu_model.is_some()
+            || self.gpu_share.is_some();
         self.gpus.unwrap_or(u32::from(is_implied))
     }
 }
@@ -329,6 +334,7 @@ impl Default for BestQuery {
             gpus: None,
             gpu_mem: None,
             gpu_model: None,
+            gpu_share: None,
             label: Vec::new(),
             zone: None,
             conditions: Vec::new(),

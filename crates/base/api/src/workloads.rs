@@ -115,6 +115,10 @@ pub struct LocalJob {
     pub memory: u64,
     /// Its GPUs.
     pub gpus: Vec<AssignedGpu>,
+    /// The bytes that it has of a GPU that it shares, or 0 if its GPUs are its own.
+    pub gpu_share: u64,
+    /// When it will have ended at the latest.
+    pub deadline: Option<Timestamp>,
     /// Its supervisor, once that has reported.
     pub process: Option<JobProcess>,
 }

@@ -3,6 +3,7 @@
 use crate::outcome::JobEnding;
 use crate::report::{JobNode, JobReport};
 use crate::summary::JobState;
+use crate::text::format_cpus;
 use peermon_model::units;
 
 /// A shorter job is mostly its start-up, in seconds.
@@ -23,12 +24,23 @@ const IDLE_CPUS: f64 = 0.1;
 const GPU_IDLE: f64 = 0.05;
 /// A GPU that is busy for less than this share of the time mostly waits for its job.
 const GPU_LOW: f64 = 0.6;
+/// A busy GPU on which less than this share of the multiprocessors has work is barely used.
+const SM_LOW: f64 = 0.15;
 
 type Rule = fn(&JobReport) -> Option<String>;
 
 /// Each returns a sentence if it applies. The most urgent comes first.
-const RULES: [Rule; 7] = [
-    lost, oom_kills, idle_gpus, slow_gpus, cpus, imbalance, memory,
+const RULES: [Rule; 10] = [
+    lost,
+    time_limit,
+    oom_kills,
+    gpu_share,
+    idle_gpus,
+    slow_gpus,
+    underused_gpus,
+    cpus,
+    imbalance,
+    memory,
 ];
 
 pub(crate) fn advise(job: &JobReport) -> String {
@@ -74,21 +86,55 @@ pub(crate) fn advise(job: &JobReport) -> String {
     sentence.into()
 }
 
-/// Formats a number of CPUs: `0.04`, `1`, `2.5` or `31`.
-pub fn format_cpus(cpus: f64) -> String {
-    let scale = match cpus {
-        ..0.1 => 100.0,
-        ..10.0 => 10.0,
-        _ => 1.0,
-    };
-    ((cpus * scale).round() / scale).to_string()
-}
-
 fn lost(job: &JobReport) -> Option<String> {
     let nodes = names(job, |node| node.state == JobState::Lost)?;
     Some(format!(
         "The job was still running when {nodes} stopped reporting it, so its totals are too low."
     ))
+}
+
+fn time_limit(job: &JobReport) -> Option<String> {
+    let advice = "The job reached its time limit; unless it hung, ask for more time.";
+    let launch = job.launch.as_ref()?;
+    launch
+        .has_ending(JobEnding::TimedOut)
+        .then(|| advice.into())
+}
+
+fn gpu_share(job: &JobReport) -> Option<String> {
+    let share = job.gpu_share()?;
+    let peak = job.gpu_memory_peak()?;
+    let is_oversized = peak < share * MEMORY_LOW && share - peak >= MEMORY_UNUSED_MIN;
+    let advice = if peak > share {
+        "ask for more, or the other jobs on the GPU can run out of memory"
+    } else if is_oversized && job.state == JobState::Finished && job.seconds() >= SECONDS_MIN {
+        "ask for less"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "The job used {} of GPU memory with a share of {}; {advice}.",
+        units::bytes(peak),
+        units::bytes(share)
+    ))
+}
+
+fn underused_gpus(job: &JobReport) -> Option<String> {
+    let busy = job.gpu_busy().filter(|busy| *busy >= GPU_LOW)?;
+    let active = job.gpu_mean(|gpu| gpu.sm_active)?;
+    let is_advised = active < SM_LOW && job.seconds() >= SECONDS_MIN && job.gpu_share().is_none();
+    let subject = match job.gpu_usage.len() {
+        1 => "its GPU",
+        _ => "its GPUs",
+    };
+    is_advised.then(|| {
+        format!(
+            "The job kept {subject} busy {} of the time, but used only {} of the multiprocessors; try larger \
+             batches, or share a GPU with `--gpu-share`.",
+            units::percent(busy),
+            units::percent(active)
+        )
+    })
 }
 
 fn oom_kills(job: &JobReport) -> Option<String> {
@@ -106,7 +152,11 @@ fn idle_gpus(job: &JobReport) -> Option<String> {
     let mut idle = job
         .gpu_usage
         .iter()
-        .filter(|gpu| gpu.busy.is_some_and(|b| b < GPU_IDLE));
+        // On a shared GPU, a job that works can get less of the time.
+        .filter(|gpu| {
+            gpu.busy
+                .is_some_and(|b| b < GPU_IDLE && (b == 0.0 || !gpu.shared))
+        });
     let first = idle.next().filter(|_| job.seconds() >= SECONDS_MIN)?;
     let count = idle.count() + 1;
     Some(match job.gpu_usage.len() {
@@ -124,7 +174,8 @@ fn idle_gpus(job: &JobReport) -> Option<String> {
 fn slow_gpus(job: &JobReport) -> Option<String> {
     let working = Vec::from_iter(job.gpu_usage.iter().filter(|g| g.busy >= Some(GPU_IDLE)));
     let busy = working.iter().filter_map(|gpu| gpu.busy).sum::<f64>() / working.len() as f64;
-    if working.is_empty() || busy >= GPU_LOW || job.seconds() < SECONDS_MIN {
+    let is_alone = job.gpu_share().is_none();
+    if working.is_empty() || busy >= GPU_LOW || job.seconds() < SECONDS_MIN || !is_alone {
         return None;
     }
     let subject = if working.len() == 1 {
@@ -143,7 +194,7 @@ fn slow_gpus(job: &JobReport) -> Option<String> {
         .max_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
     if let Some((peak, total)) = fullest.filter(|(peak, total)| *peak < total * MEMORY_LOW) {
         advice += &format!(
-            " It used at most {} of {} of GPU memory; try larger batches, or a smaller GPU.",
+            " It used at most {} of {} of GPU memory; try larger batches, or share a GPU.",
             units::bytes(peak),
             units::bytes(total)
         );

@@ -1,10 +1,10 @@
 //! Follows the readings of a node's GPUs, and charges them to the jobs that hold them.
 
-use crate::amount::{higher, is_amount};
+use crate::amount::{add, higher, is_amount};
 use crate::gpus::{GPUS_MAX, GpuSummary};
 use crate::summary::Summary;
-use peermon_model::Point;
-use std::collections::{BTreeMap, BTreeSet};
+use peermon_model::{Point, SeriesKey};
+use std::collections::BTreeMap;
 
 /// The prefix of the metrics of GPUs.
 const PREFIX: &str = "peermon_gpu_";
@@ -18,7 +18,19 @@ struct Device {
     busy: Option<f64>,
     memory_used: Option<f64>,
     memory_total: Option<f64>,
-    holders: BTreeSet<Holder>,
+    sm_active: Option<f64>,
+    tensor_active: Option<f64>,
+    memory_active: Option<f64>,
+    watts: Option<f64>,
+    holders: BTreeMap<Holder, Holding>,
+}
+
+/// What one holder uses of a GPU.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Holding {
+    processes: Option<f64>,
+    memory: Option<f64>,
+    busy: Option<f64>,
 }
 
 /// The labels of a series of `peermon_gpu_holder_procs`.
@@ -35,6 +47,39 @@ impl Holder {
         // The owner can be hidden in one of the two.
         let is_owner = self.user == job.user || self.user.is_empty() || job.user.is_empty();
         self.kind == "job" && self.id == job.id && is_owner
+    }
+}
+
+impl Device {
+    /// Changes the holder that a series names.
+    fn update(&mut self, series: &SeriesKey, change: impl FnOnce(&mut Holding)) {
+        let holder = Holder {
+            kind: series.label("kind").into(),
+            id: series.label("id").into(),
+            name: series.label("name").into(),
+            user: series.label("user").into(),
+        };
+        change(self.holders.entry(holder).or_default());
+        self.holders.retain(|_, own| *own != Holding::default());
+    }
+
+    /// Adds `seconds` of the readings to the entry of one holder. Those of the whole GPU count only if it `is_alone`.
+    fn add_time(&self, entry: &mut GpuSummary, own: &Holding, is_alone: bool, seconds: f64) {
+        if let Some(busy) = if is_alone { self.busy } else { own.busy } {
+            entry.seconds += seconds;
+            entry.busy_seconds += busy.min(1.0) * seconds;
+        }
+
+        let integral = |value: Option<f64>| value.map(|value| value * seconds);
+        if let Some(sm) = integral(self.sm_active).filter(|_| is_alone) {
+            let activity = entry.activity.get_or_insert_default();
+            activity.seconds += seconds;
+            activity.sm += sm;
+            activity.tensor = add(activity.tensor, integral(self.tensor_active));
+            activity.memory = add(activity.memory, integral(self.memory_active));
+        }
+        let watts = self.watts.map(|watts| watts / self.holders.len() as f64);
+        entry.energy = add(entry.energy, integral(watts));
     }
 }
 
@@ -57,18 +102,13 @@ impl Devices {
                 "device_busy_ratio" => device.busy = value.map(|busy| busy.min(1.0)),
                 "device_mem_used_bytes" => device.memory_used = value,
                 "device_mem_total_bytes" => device.memory_total = value,
-                "holder_procs" => {
-                    let holder = Holder {
-                        kind: series.label("kind").into(),
-                        id: series.label("id").into(),
-                        name: series.label("name").into(),
-                        user: series.label("user").into(),
-                    };
-                    match value {
-                        Some(_) => device.holders.insert(holder),
-                        None => device.holders.remove(&holder),
-                    };
-                }
+                "sm_active_ratio" => device.sm_active = value,
+                "tensor_active_ratio" => device.tensor_active = value,
+                "mem_active_ratio" => device.memory_active = value,
+                "power_watts" => device.watts = value,
+                "holder_procs" => device.update(series, |own| own.processes = value),
+                "holder_mem_bytes" => device.update(series, |own| own.memory = value),
+                "holder_busy_ratio" => device.update(series, |own| own.busy = value),
                 _ => {}
             }
         }
@@ -78,11 +118,12 @@ impl Devices {
     pub(crate) fn account(&self, job: &mut Summary, seconds: f64) {
         let mut held = 0.0;
         for (index, device) in &self.0 {
-            if !device.holders.iter().any(|holder| holder.is(job)) {
+            let mut holders = device.holders.iter();
+            let Some((_, own)) = holders.find(|(holder, _)| holder.is(job)) else {
                 continue;
-            }
+            };
             held += 1.0;
-            let shared = !device.holders.iter().all(|holder| holder.is(job));
+            let is_alone = device.holders.keys().all(|holder| holder.is(job));
             let is_new = job.gpu_usage.iter().all(|entry| entry.index != *index);
             if is_new && job.gpu_usage.len() < GPUS_MAX {
                 job.gpu_usage.push(GpuSummary {
@@ -96,13 +137,13 @@ impl Devices {
             };
 
             // The GPU may not have been the job's in the time before its first reading.
-            if let Some(busy) = device.busy.filter(|_| !is_new) {
-                entry.seconds += seconds;
-                entry.busy_seconds += busy * seconds;
+            if !is_new {
+                device.add_time(entry, own, is_alone, seconds);
             }
-            entry.memory_peak = higher(entry.memory_peak, device.memory_used);
+            let memory = own.memory.or(device.memory_used.filter(|_| is_alone));
+            entry.memory_peak = higher(entry.memory_peak, memory);
             entry.memory_total = device.memory_total.or(entry.memory_total);
-            entry.shared |= shared;
+            entry.shared |= !is_alone;
         }
         job.gpus = higher(job.gpus, Some(held).filter(|held| *held > 0.0));
     }

@@ -5,6 +5,7 @@ use crate::summary::{JobState, are_short, first_line, is_run_id};
 use peermon_model::{Timestamp, units};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::time::Duration;
 use utoipa::ToSchema;
 
 /// The length of a node set or of a reason, in bytes.
@@ -12,6 +13,8 @@ const TEXT_BYTES_MAX: usize = 1024;
 /// The limits of [`Launch::setbacks`] and [`Launch::parts`], which keep a list of jobs small.
 const SETBACKS_MAX: usize = 8;
 pub(crate) const PARTS_MAX: usize = 64;
+/// The time between SIGTERM and SIGKILL, in which a program can save its state.
+pub const GRACE: Duration = Duration::from_secs(10);
 
 /// What a job of `peermon run` asked for, where it ran, and how it ended.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -28,6 +31,9 @@ pub struct Launch {
     pub state: JobState,
     /// What it asked of each node.
     pub request: JobRequest,
+    /// How it runs and ends.
+    #[serde(skip_serializing_if = "JobTerms::is_default")]
+    pub terms: JobTerms,
     /// When it was submitted, in Unix seconds.
     pub submitted: Timestamp,
     /// When it started, in Unix seconds. Until then, the same as `submitted`.
@@ -67,8 +73,45 @@ pub struct JobRequest {
     pub cpus: u32,
     /// The memory in bytes.
     pub memory: u64,
-    /// The number of GPUs.
+    /// The number of whole GPUs.
     pub gpus: u32,
+    /// The memory on a GPU that it shares, in bytes.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub gpu_share: u64,
+}
+
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+fn is_zero(bytes: &u64) -> bool {
+    *bytes == 0
+}
+
+/// How a job runs and ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct JobTerms {
+    /// The seconds after which it is ended.
+    pub time_limit: Option<u32>,
+    /// Whether all its parts end when one fails.
+    pub coupled: bool,
+    /// Whether its output goes to a file.
+    pub detached: bool,
+    /// Whether its owner is told of its end.
+    pub notify: bool,
+}
+
+impl JobTerms {
+    /// Returns whether the job has asked for none of these.
+    pub fn is_default(&self) -> bool {
+        *self == JobTerms::default()
+    }
+
+    /// Returns the time limit.
+    pub fn limit(&self) -> Option<Duration> {
+        Some(Duration::from_secs(self.time_limit?.into()))
+    }
 }
 
 /// Writes a list such as `1 GPU, 4 CPUs, 8.0 GiB`, or nothing.
@@ -80,7 +123,14 @@ impl fmt::Display for JobRequest {
             _ => Some(format!("{count} {noun}s")),
         };
         let memory = (self.memory > 0).then(|| units::bytes(self.memory as f64));
-        let parts = [counted(self.gpus, "GPU"), counted(self.cpus, "CPU"), memory];
+        let share =
+            (self.gpu_share > 0).then(|| units::bytes(self.gpu_share as f64) + " GPU share");
+        let parts = [
+            counted(self.gpus, "GPU"),
+            share,
+            counted(self.cpus, "CPU"),
+            memory,
+        ];
         f.write_str(&Vec::from_iter(parts.into_iter().flatten()).join(", "))
     }
 }
@@ -116,6 +166,15 @@ impl Launch {
         self.state = outcome.state();
         self.end = time.max(self.start);
         self.outcome = Some(outcome);
+    }
+
+    /// Returns when the running job will have ended at the latest, if it has a time limit.
+    pub fn deadline(&self) -> Option<Timestamp> {
+        let limit = self
+            .terms
+            .limit()
+            .filter(|_| self.state == JobState::Running)?;
+        Some(self.start + limit + GRACE)
     }
 
     /// Notes why the job could not start on `node`, in place of an earlier reason.

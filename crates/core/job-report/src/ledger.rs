@@ -4,7 +4,7 @@ use crate::amount::{add, higher, is_amount};
 use crate::launch::Launch;
 use crate::merge::{Launches, merge_all};
 use crate::summary::{JobState, Summary, are_short};
-use peermon_model::Timestamp;
+use peermon_model::{Timestamp, units};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -265,7 +265,14 @@ impl JobTotals {
         self.end = self.end.max(launch.end);
         self.nodes = launch.node_count;
         let outcome = launch.outcome.as_ref().filter(|_| !self.state.is_active());
-        self.detail = outcome.map_or(&launch.note, |o| &o.text).clone();
+        self.detail = match (outcome, launch.deadline()) {
+            (Some(outcome), _) => outcome.text.clone(),
+            (None, Some(deadline)) => {
+                let left = deadline.since(launch.end).as_secs_f64().ceil();
+                format!("ends within {}", units::seconds(left))
+            }
+            (None, None) => launch.note.clone(),
+        };
         self.launch = Some(launch);
     }
 

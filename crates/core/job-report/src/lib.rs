@@ -16,14 +16,15 @@ mod report;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod text;
 mod tracker;
 
-pub use advice::format_cpus;
-pub use gpus::{GpuSummary, JobGpu};
-pub use launch::{JobPart, JobRequest, JobSetback, Launch};
+pub use gpus::{Activity, GpuSummary, JobGpu};
+pub use launch::{GRACE, JobPart, JobRequest, JobSetback, JobTerms, Launch};
 pub use ledger::{JobOrder, JobTotals, Ledger, Ranking, UserAllocation};
 pub use merge::Launches;
 pub use outcome::{JobEnding, JobOutcome};
 pub use report::{JobNode, JobReport, JobTimeline, JobUsage, NodeSummary, OtherJob, Records};
 pub use summary::{JobState, Mark, Summary, is_run_id};
+pub use text::{format_cpus, format_kwh};
 pub use tracker::{Tracker, Usage};

@@ -91,7 +91,11 @@ impl Launch {
 
     /// Adds what another daemon knows about the same job. The order does not matter.
     fn merge(&mut self, mut other: Launch) {
-        if (other.authority(), other.state, other.end) > (self.authority(), self.state, self.end) {
+        let key = |launch: &Launch| {
+            let severity = launch.outcome.as_ref().map(JobOutcome::severity);
+            (launch.authority(), launch.state, severity, launch.end)
+        };
+        if key(&other) > key(self) {
             std::mem::swap(self, &mut other);
         }
         if self.reported > 0 && other.reported > 0 {
@@ -269,6 +273,23 @@ mod tests {
         check(&after_a(&[("c", None), moved, ("b", exit(0))]), "", both);
         let cancelled = ("login", Some(JobOutcome::cancelled()));
         check(&[cancelled, ("login", exit(143))], "", "cancelled");
+    }
+
+    #[test]
+    fn failure_stands_for_the_job_and_not_the_later_end_that_it_caused() {
+        let mut launches = Launches::default();
+        for (second, node, outcome) in [
+            (1.0, "b", JobOutcome::exited(3)),
+            (2.0, "a", JobOutcome::aborted()),
+        ] {
+            let mut launch = Launch {
+                reported: 1,
+                ..Launch::default()
+            };
+            launch.finish(Timestamp::from_seconds(second), outcome);
+            launches.add(node, &launch);
+        }
+        assert_eq!(launches.merged()[0].outcome, exit(3));
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! How a job of `peermon run` has ended.
 
 use crate::summary::{JobState, first_line};
+use peermon_model::units;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 use utoipa::ToSchema;
 
 /// A shell reports the signal N as this plus N.
@@ -31,6 +33,10 @@ pub enum JobEnding {
     Exited,
     /// Its owner cancelled or interrupted it.
     Cancelled,
+    /// It has reached its time limit.
+    TimedOut,
+    /// It was ended on this node, because it has failed on another.
+    Aborted,
     /// Its command was never started.
     NotStarted,
     /// It left a node before it started, and went to another.
@@ -80,6 +86,19 @@ impl JobOutcome {
         JobOutcome::described(JobEnding::Cancelled, text)
     }
 
+    /// Returns the outcome of a job that has run for its `limit`.
+    pub fn timed_out(limit: Duration) -> JobOutcome {
+        let limit = units::seconds(limit.as_secs_f64());
+        let text = format!("reached its time limit of {limit}");
+        JobOutcome::described(JobEnding::TimedOut, &text)
+    }
+
+    /// Returns the outcome of a part that was ended because another has failed.
+    pub fn aborted() -> JobOutcome {
+        let text = "ended, because the job failed on another node";
+        JobOutcome::described(JobEnding::Aborted, text)
+    }
+
     /// Returns the outcome of a job that could not start. It keeps the first line of `reason`.
     pub fn not_started(reason: &str) -> JobOutcome {
         JobOutcome::described(JobEnding::NotStarted, &format!("not started: {reason}"))
@@ -104,10 +123,29 @@ impl JobOutcome {
     pub fn state(&self) -> JobState {
         match self.kind {
             JobEnding::Exited if self.exit_status == Some(0) => JobState::Finished,
-            JobEnding::Exited | JobEnding::NotStarted => JobState::Failed,
+            JobEnding::Exited
+            | JobEnding::TimedOut
+            | JobEnding::Aborted
+            | JobEnding::NotStarted => JobState::Failed,
             JobEnding::Cancelled => JobState::Cancelled,
             JobEnding::Moved | JobEnding::Lost | JobEnding::Unknown => JobState::Lost,
         }
+    }
+
+    /// Returns a key by which the highest outcome of a job's parts stands for the whole job. A failure comes before the
+    /// ends that it has caused.
+    pub fn severity(&self) -> (JobState, bool) {
+        (self.state(), self.kind != JobEnding::Aborted)
+    }
+
+    /// Returns whether the other parts of a [coupled](crate::JobTerms::coupled) job must end too. Each reaches a time
+    /// limit by itself.
+    pub fn ends_other_parts(&self) -> bool {
+        let is_exempt = matches!(
+            self.kind,
+            JobEnding::TimedOut | JobEnding::Aborted | JobEnding::Moved | JobEnding::Unknown
+        );
+        !is_exempt && self.state() != JobState::Finished
     }
 
     fn described(kind: JobEnding, text: &str) -> JobOutcome {

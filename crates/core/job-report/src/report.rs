@@ -128,8 +128,25 @@ impl JobReport {
 
     /// Returns the mean utilisation of its GPUs from 0 to 1, or `None` if none reported one.
     pub fn gpu_busy(&self) -> Option<f64> {
-        let known = Vec::from_iter(self.gpu_usage.iter().filter_map(|gpu| gpu.busy));
+        self.gpu_mean(|gpu| gpu.busy)
+    }
+
+    /// Returns the mean of a field over the GPUs that have it.
+    pub(crate) fn gpu_mean(&self, field: fn(&JobGpu) -> Option<f64>) -> Option<f64> {
+        let known = Vec::from_iter(self.gpu_usage.iter().filter_map(field));
         (!known.is_empty()).then(|| known.iter().sum::<f64>() / known.len() as f64)
+    }
+
+    /// Returns the bytes that it asked for on a GPU that it shares.
+    pub fn gpu_share(&self) -> Option<f64> {
+        let bytes = self.launch.as_ref()?.request.gpu_share;
+        (bytes > 0).then_some(bytes as f64)
+    }
+
+    /// Returns the most memory that it had on one GPU, in bytes.
+    pub(crate) fn gpu_memory_peak(&self) -> Option<f64> {
+        let peaks = self.gpu_usage.iter().filter_map(|gpu| gpu.memory_peak);
+        peaks.reduce(f64::max)
     }
 }
 

@@ -334,6 +334,76 @@ fn gpu_usage_is_weighted_by_time_and_survives_a_restart() {
     }
 }
 
+/// Returns the report of job 7, during whose hour its GPU had these readings.
+fn report_with_gpu(readings: &[Point]) -> JobReport {
+    let mut tracker = Tracker::default();
+    feed(&mut tracker, 0, readings);
+    for second in (0..=3600).step_by(10) {
+        feed(
+            &mut tracker,
+            second,
+            &sample("ada", 0, second, second as f64),
+        );
+    }
+    report(tracker.running().map(|summary| ("n1", summary.clone())))
+}
+
+#[test]
+fn spinning_job_is_told_that_it_barely_uses_its_gpu() {
+    let job = report_with_gpu(&[
+        gpu_point("0", "holder_procs", 1.0),
+        gpu_point("0", "device_busy_ratio", 1.0),
+        gpu_point("0", "sm_active_ratio", 0.01),
+        gpu_point("0", "tensor_active_ratio", 0.0),
+        gpu_point("0", "power_watts", 150.0),
+    ]);
+    assert!(
+        job.advice
+            .contains("used only 1.0 % of the multiprocessors"),
+        "{}",
+        job.advice
+    );
+    let entries = job.usage_entries();
+    assert!(
+        entries.contains(&("GPU energy", "0.15 kWh".into())),
+        "{entries:?}"
+    );
+}
+
+#[test]
+fn job_on_a_shared_gpu_is_charged_only_its_own_use() {
+    let mut other = gpu_point("0", "holder_procs", 1.0);
+    let series = Arc::get_mut(&mut other.series).expect("one owner");
+    series.key = series.key.clone().with_label("id", "8");
+    let mut readings = vec![
+        other,
+        gpu_point("0", "holder_procs", 1.0),
+        gpu_point("0", "device_busy_ratio", 1.0),
+        gpu_point("0", "device_mem_used_bytes", 70.0 * GIB),
+        gpu_point("0", "sm_active_ratio", 0.9),
+        gpu_point("0", "power_watts", 600.0),
+    ];
+    let usage = |readings: &[Point]| {
+        let gpu = report_with_gpu(readings).gpu_usage.remove(0);
+        (
+            gpu.busy,
+            gpu.sm_active,
+            gpu.memory_peak,
+            gpu.energy,
+            gpu.shared,
+        )
+    };
+    let energy = Some(300.0 * 3600.0);
+    assert_eq!(usage(&readings), (None, None, None, energy, true));
+
+    readings.push(gpu_point("0", "holder_mem_bytes", 5.0 * GIB));
+    readings.push(gpu_point("0", "holder_busy_ratio", 0.25));
+    assert_eq!(
+        usage(&readings),
+        (Some(0.25), None, Some(5.0 * GIB), energy, true)
+    );
+}
+
 #[test]
 fn each_node_has_its_own_state_and_output_file() {
     let mut launches = Launches::default();

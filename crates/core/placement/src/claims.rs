@@ -1,14 +1,17 @@
 //! Resources reserved for jobs that do not yet appear in a node's metrics.
 
-use crate::decay;
 use crate::reservation::{Claimed, Reservation};
+use crate::{GpuRequirement, GpuSummary, decay};
 use peermon_model::{Instant, NodeId, Snapshot};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The total resources claimed on each node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Claims {
     by_node: BTreeMap<NodeId, Reservation>,
+    gpu_shares: BTreeMap<NodeId, Vec<GpuRequirement>>,
+    /// The nodes that take no further shares.
+    closed: BTreeSet<NodeId>,
 }
 
 impl Claims {
@@ -40,6 +43,24 @@ impl Claims {
         );
     }
 
+    /// Adds a share of a GPU for a job that has not started yet.
+    pub fn add_gpu_share(&mut self, node: NodeId, share: GpuRequirement) {
+        self.gpu_shares.entry(node).or_default().push(share);
+    }
+
+    /// Keeps further shares off `node`, so that its shared GPUs become free.
+    pub fn close_to_shares(&mut self, node: NodeId) {
+        self.closed.insert(node);
+    }
+
+    /// Takes the shares from what a node offers.
+    pub(crate) fn apply_shares(&self, node: &NodeId, gpus: &mut GpuSummary) {
+        gpus.is_reserved = self.closed.contains(node);
+        for share in self.gpu_shares.get(node).into_iter().flatten() {
+            gpus.take_share(share);
+        }
+    }
+
     /// Adds an already decayed claim.
     pub(crate) fn add_reservation(&mut self, node: NodeId, reservation: Reservation) {
         // `max` also maps NaN to 0.
@@ -54,7 +75,7 @@ impl Claims {
 
     /// Returns `true` if there are no claims.
     pub fn is_empty(&self) -> bool {
-        self.by_node.is_empty()
+        self.by_node.is_empty() && self.gpu_shares.is_empty() && self.closed.is_empty()
     }
 
     /// Returns the total for `node`, or `None` if it has no claims.

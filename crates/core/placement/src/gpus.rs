@@ -19,6 +19,21 @@ pub struct GpuRequirement {
     pub memory: Option<f64>,
     /// Text in the vendor and model name of each. Case is ignored.
     pub model: Option<String>,
+    /// Whether the job has its GPUs to itself. Claims always do.
+    #[serde(skip)]
+    pub sharing: GpuSharing,
+}
+
+/// Whether a job shares its GPU. If so, it needs one, and only [`GpuRequirement::memory`] of that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum GpuSharing {
+    /// It needs whole GPUs.
+    #[default]
+    Never,
+    /// It takes a GPU that other jobs share, or a free one.
+    Allowed,
+    /// It takes only a GPU that other jobs share.
+    Required,
 }
 
 impl GpuRequirement {
@@ -36,8 +51,11 @@ impl GpuRequirement {
 /// Writes a description such as `2 free GPUs of model "a100" with 40.0 GiB of free memory`.
 impl fmt::Display for GpuRequirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let plural = if self.count == 1 { "" } else { "s" };
-        write!(f, "{} free GPU{plural}", self.count)?;
+        match (self.sharing, self.count) {
+            (GpuSharing::Never, 1) => f.write_str("1 free GPU")?,
+            (GpuSharing::Never, count) => write!(f, "{count} free GPUs")?,
+            _ => f.write_str("a free or shared GPU")?,
+        }
         if let Some(model) = &self.model {
             write!(f, " of model {model:?}")?;
         }
@@ -48,7 +66,7 @@ impl fmt::Display for GpuRequirement {
     }
 }
 
-/// A kind of free GPU.
+/// A kind of free GPU, or the room on one that jobs share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GpuOffer {
     vendor: String,
@@ -78,29 +96,81 @@ pub struct GpuSummary {
     pub assigned: u8,
     /// The number of GPUs of each kind that will be free when the jobs of `peermon run` have ended.
     pub granted: BTreeMap<GpuOffer, u8>,
+    /// The room on each GPU that jobs share. It is encoded after the rest, as [`SharedRooms`].
+    #[serde(skip)]
+    pub shared: Vec<GpuOffer>,
+    /// Whether a plan keeps further shares off the node.
+    #[serde(skip)]
+    pub is_reserved: bool,
 }
+
+/// The room on each shared GPU in units of [`MEMORY_STEP`], by vendor and model.
+type SharedRooms<'a> = BTreeMap<(&'a str, &'a str), Vec<u32>>;
 
 impl GpuSummary {
     /// Returns a node's summary, or `None` if it reports no GPUs.
     pub fn of(record: &Record) -> Option<Self> {
-        postcard::from_bytes(record.extensions.get(&Extension::GPUS)?).ok()
+        let bytes = record.extensions.get(&Extension::GPUS)?;
+        let (mut summary, rest) = postcard::take_from_bytes::<GpuSummary>(bytes).ok()?;
+        let shared: SharedRooms<'_> = postcard::from_bytes(rest).unwrap_or_default();
+        for ((vendor, model), rooms) in shared {
+            let offer = |steps| GpuOffer::new(vendor, model, u64::from(steps) * MEMORY_STEP);
+            summary.shared.extend(rooms.into_iter().map(offer));
+        }
+        Some(summary)
     }
 
     /// Encodes the summary. Offers that do not fit in a record are left out.
     pub fn encode(&self) -> Vec<u8> {
         let mut summary = self.clone();
         loop {
-            let bytes = postcard::to_vec(&summary).expect("maps have a known length");
+            let mut shared = SharedRooms::new();
+            for offer in &summary.shared {
+                let rooms = shared.entry((&offer.vendor, &offer.model)).or_default();
+                rooms.push((offer.memory / MEMORY_STEP) as u32);
+            }
+            let bytes = postcard::to_vec(&(&summary, shared)).expect("maps have a known length");
             if bytes.len() <= ENCODED_BYTES_MAX
-                || summary
-                    .granted
-                    .pop_first()
-                    .or_else(|| summary.free.pop_first())
-                    .is_none()
+                || (summary.granted.pop_first().is_none()
+                    && summary.shared.pop().is_none()
+                    && summary.free.pop_first().is_none())
             {
                 return bytes;
             }
         }
+    }
+
+    /// Counts a share that the node has not granted yet, on the GPU that the node will choose.
+    pub(crate) fn take_share(&mut self, required: &GpuRequirement) {
+        let bytes = required.memory.unwrap_or(0.0) as u64;
+        let shared = self.shared.iter_mut().filter(|gpu| required.accepts(gpu));
+        if let Some(fullest) = shared.min_by_key(|gpu| gpu.memory) {
+            fullest.memory -= bytes;
+            return;
+        }
+        let free = self.free.iter_mut();
+        let free = free.filter(|(gpu, count)| **count > 0 && required.accepts(gpu));
+        if let Some((smallest, count)) = free.min_by_key(|(gpu, _)| gpu.memory) {
+            *count -= 1;
+            self.shared.push(GpuOffer {
+                memory: smallest.memory - bytes,
+                ..smallest.clone()
+            });
+        }
+    }
+
+    /// Returns how many GPUs the node's jobs must release, whichever those are, until a job gets its own.
+    pub(crate) fn lack(&self, required: &GpuRequirement) -> u32 {
+        if required.count == 0 || self.satisfies(required, 0.0) {
+            return 0;
+        }
+        let count = |offers: &BTreeMap<GpuOffer, u8>, is_suitable| -> u32 {
+            let offers = offers.iter();
+            let kept = offers.filter(|(gpu, _)| required.accepts(gpu) == is_suitable);
+            kept.map(|(_, count)| u32::from(*count)).sum()
+        };
+        let missing = required.count.saturating_sub(count(&self.free, true));
+        missing.max(1) + count(&self.granted, false)
     }
 
     /// Returns how many of the `claimed` GPUs the node still offers, because it has not assigned
@@ -117,6 +187,7 @@ impl GpuSummary {
 
     /// Counts the GPUs of jobs as free.
     pub(crate) fn release_jobs(&mut self) {
+        self.shared.clear();
         for (offer, count) in std::mem::take(&mut self.granted) {
             let free = self.free.entry(offer).or_default();
             *free = free.saturating_add(count);
@@ -125,6 +196,15 @@ impl GpuSummary {
 
     /// Returns whether a job would get its GPUs after the `claimed` ones have been assigned.
     pub(crate) fn satisfies(&self, required: &GpuRequirement, claimed: f64) -> bool {
+        let has_room = || self.shared.iter().any(|gpu| required.accepts(gpu));
+        match required.sharing {
+            GpuSharing::Never => {}
+            _ if self.is_reserved => return false,
+            _ if has_room() => return true,
+            GpuSharing::Allowed => {}
+            GpuSharing::Required => return false,
+        }
+
         let mut by_vendor = BTreeMap::<_, u32>::new();
         for (offer, count) in &self.free {
             if required.accepts(offer) {
@@ -164,10 +244,15 @@ impl GpuSummary {
             .iter()
             .map(|(state, count)| format!("{count} {state}"));
 
+        let room = self.shared.iter().map(|gpu| gpu.memory).max();
+        let room = room.map(|bytes| format!("{} left to share", units::bytes(bytes as f64)));
+        let reserved = self.is_reserved.then(|| "kept for a waiting job".into());
+
         let mut details = vec![
             Vec::from_iter(offers).join(", "),
             Vec::from_iter(states).join(", "),
         ];
+        details.extend(room.into_iter().chain(reserved));
         details.retain(|text| !text.is_empty());
         let details = details.join("; ").replace(char::is_control, " ");
         format!("{free} of {} GPUs free: {details}", free + others)
@@ -198,6 +283,7 @@ mod tests {
                 count,
                 memory: gib.map(|gib| (gib * GIB) as f64),
                 model: model.map(String::from),
+                sharing: GpuSharing::Never,
             };
             let counts = 1..10;
             counts

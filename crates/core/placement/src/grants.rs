@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Leaves room in the record for facts. It is enough for about eight users.
-const ENCODED_BYTES_MAX: usize = 192;
+const ENCODED_BYTES_MAX: usize = 240;
+/// The [`GrantSummary::endings`] in a record, which take up to 15 bytes each.
+const ENDINGS_MAX: usize = 4;
 
 /// The value of [`Extension::GRANTS`]. Readers ignore further bytes after it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -15,6 +17,30 @@ pub struct GrantSummary {
     pub totals: GrantTotals,
     /// The sums by user, largest first. They are zero for a user whose last job has just ended.
     pub users: Vec<UserGrants>,
+    /// What the time limits of the jobs free, earliest first.
+    #[serde(skip)]
+    pub endings: Vec<Ending>,
+}
+
+/// What is encoded after a [`GrantSummary`], where version 1.0 does not look.
+#[derive(Default, Serialize, Deserialize)]
+struct Tail {
+    /// [`UserGrants::gpu_share`] of each user.
+    gpu_shares: Vec<u64>,
+    endings: Vec<Ending>,
+}
+
+/// All that the jobs of a node will have released by some time, because of their time limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ending {
+    /// The time in Unix seconds.
+    pub second: u64,
+    /// The number of CPUs.
+    pub cpus: u32,
+    /// The memory in bytes.
+    pub memory: u64,
+    /// The number of whole GPUs.
+    pub gpus: u32,
 }
 
 /// The effect of a node's jobs on its capacity.
@@ -45,8 +71,11 @@ pub struct UserGrants {
     pub cpus: u32,
     /// The memory in bytes.
     pub memory: u64,
-    /// The number of GPUs.
+    /// The number of whole GPUs.
     pub gpus: u32,
+    /// The memory on shared GPUs, in bytes.
+    #[serde(skip)]
+    pub gpu_share: u64,
 }
 
 impl UserGrants {
@@ -63,14 +92,29 @@ impl UserGrants {
 impl GrantSummary {
     /// Returns a node's summary, or `None` if it has had no job for a few seconds.
     pub fn of(record: &Record) -> Option<Self> {
-        postcard::from_bytes(record.extensions.get(&Extension::GRANTS)?).ok()
+        let bytes = record.extensions.get(&Extension::GRANTS)?;
+        let (mut summary, rest) = postcard::take_from_bytes::<GrantSummary>(bytes).ok()?;
+        let tail: Tail = postcard::from_bytes(rest).unwrap_or_default();
+        for (user, bytes) in summary.users.iter_mut().zip(tail.gpu_shares) {
+            user.gpu_share = bytes;
+        }
+        summary.endings = tail.endings;
+        Some(summary)
     }
 
-    /// Encodes the summary. The users that do not fit in a record are left out.
+    /// Encodes the summary. The users that do not fit in a record are left out, and so are all but the first endings and
+    /// the last.
     pub fn encode(&self) -> Vec<u8> {
         let mut summary = self.clone();
+        if let count @ ENDINGS_MAX.. = summary.endings.len() {
+            summary.endings.drain(ENDINGS_MAX - 1..count - 1);
+        }
         loop {
-            let bytes = postcard::to_vec(&summary).expect("lists have a known length");
+            let tail = Tail {
+                gpu_shares: summary.users.iter().map(|user| user.gpu_share).collect(),
+                endings: summary.endings.clone(),
+            };
+            let bytes = postcard::to_vec(&(&summary, tail)).expect("lists have a known length");
             if bytes.len() <= ENCODED_BYTES_MAX || summary.users.pop().is_none() {
                 return bytes;
             }

@@ -61,8 +61,8 @@ mod view;
 pub use claims::Claims;
 pub use eligible::{AGE_MAX_PERIODS, ASSUMED_MEMORY_RATIO, ExclusionReason, SYSTEM_CPU_MAX};
 pub use faults::SharedFaults;
-pub use gpus::{GpuOffer, GpuRequirement, GpuSummary};
-pub use grants::{GrantSummary, GrantTotals, Machine, UserGrants};
+pub use gpus::{GpuOffer, GpuRequirement, GpuSharing, GpuSummary};
+pub use grants::{Ending, GrantSummary, GrantTotals, Machine, UserGrants};
 pub use headroom::Headroom;
 pub use order::{Order, OrderedNode, OrderedNodes};
 pub use rank::{

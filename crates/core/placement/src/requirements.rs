@@ -1,6 +1,6 @@
 //! Requirements that a node must meet to be selected.
 
-use crate::{Claimed, GpuRequirement, GpuSummary, GrantTotals, Headroom};
+use crate::{Claimed, GpuRequirement, GpuSharing, GpuSummary, GrantTotals, Headroom};
 use peermon_expr::{Condition, Error, Expression, NodeKey, NodeSchema, Row};
 use peermon_model::{NodeId, Record, Snapshot, ZoneName, units};
 use std::fmt;
@@ -65,6 +65,8 @@ pub struct Requirements {
     pub gpu_mem: Option<f64>,
     /// Text in the vendor and model name of each of those GPUs.
     pub gpu_model: Option<String>,
+    /// Whether the job shares its GPU.
+    pub gpu_sharing: GpuSharing,
     /// Nodes that have just refused the job, or have not answered.
     pub refused_by: Vec<NodeId>,
     /// Labels that must all be present.
@@ -126,6 +128,7 @@ impl Requirements {
             count,
             memory: self.gpu_mem.filter(|bytes| *bytes > 0.0),
             model: self.gpu_model.clone(),
+            sharing: self.gpu_sharing,
         });
         filter.refused_by.clone_from(&self.refused_by);
         Ok(filter)
@@ -155,6 +158,13 @@ pub struct NodeFilter {
 }
 
 impl NodeFilter {
+    /// Accepts only the nodes that have room on a GPU which jobs already share.
+    pub fn require_shared_gpu(&mut self) {
+        if let Some(gpus) = &mut self.gpus {
+            gpus.sharing = GpuSharing::Required;
+        }
+    }
+
     /// Checks that the node has not just refused the job.
     pub(crate) fn check_refusal(&self, record: &Record) -> Result<(), UnmetRequirement> {
         if !self.refused_by.contains(&record.id) {

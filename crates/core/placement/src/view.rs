@@ -4,10 +4,11 @@
 use crate::node::{cpu_count, is_running, vital};
 use crate::reservation::Reservation;
 use crate::{
-    Claimed, Claims, GpuSummary, GrantTotals, Headroom, NodeFilter, SharedFaults, UnmetRequirement,
+    Claimed, Claims, Ending, GpuRequirement, GpuSummary, GrantSummary, GrantTotals, Headroom,
+    NodeFilter, SharedFaults, UnmetRequirement,
 };
 use peermon_expr::{NodeKey, NodeRow, Row};
-use peermon_model::{Instant, NodeEntry, Resources, Snapshot, facts, vitals};
+use peermon_model::{Instant, NodeEntry, Resources, Snapshot, Timestamp, facts, vitals};
 use std::time::Duration;
 
 /// Mean job duration assumed when extrapolating a stale load, in seconds. It matches the time
@@ -92,6 +93,27 @@ impl<'a> PlacementView<'a> {
         missing.fold(0.0, f64::max)
     }
 
+    /// Returns when the time limits of its jobs will have freed the CPUs and memory of `request` and these `gpus` on
+    /// `node`. That is [`Timestamp::default`] if they are free now, and `None` if a job without a limit holds them.
+    pub fn free_by(
+        &self,
+        node: &NodeEntry,
+        request: Resources,
+        gpus: &GpuRequirement,
+    ) -> Option<Timestamp> {
+        let headroom = self.headroom(node);
+        let cpus = request.cpus - headroom.idle_cpus().map_or(0.0, f64::round);
+        let memory = request.mem - headroom.available.unwrap_or(0.0);
+        let gpus = self.gpus(node).unwrap_or_default().lack(gpus);
+
+        let endings = GrantSummary::of(&node.record).unwrap_or_default().endings;
+        let mut endings = std::iter::once(Ending::default()).chain(endings);
+        let enough = endings.find(|freed| {
+            f64::from(freed.cpus) >= cpus && freed.memory as f64 >= memory && freed.gpus >= gpus
+        });
+        enough.map(|ending| Timestamp::from_seconds(ending.second as f64))
+    }
+
     /// Returns the resources claimed on `node`.
     pub fn claimed(&self, node: &NodeEntry) -> Claimed {
         self.reservation(node).explicit
@@ -132,6 +154,9 @@ impl<'a> PlacementView<'a> {
         let mut summary = GpuSummary::of(&node.record)?;
         if self.is_without_jobs {
             summary.release_jobs();
+        }
+        if let Some(claims) = self.claims {
+            claims.apply_shares(&node.record.id, &mut summary);
         }
         Some(summary)
     }

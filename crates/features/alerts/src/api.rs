@@ -190,6 +190,10 @@ pub struct AlertReceiver {
     /// Record each message in history instead of sending it, while another system still notifies.
     #[serde(default)]
     pub record_only: bool,
+    /// Whether it also gets the messages of `peermon run --notify` that its `severity` and `match` accept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub jobs: bool,
     /// Whether `peermon import` added it, and so removes it once the file no longer has it.
     #[serde(default)]
     pub imported: bool,
@@ -222,6 +226,7 @@ impl AlertReceiver {
             options: BTreeMap::new(),
             http_config: HttpConfig::default(),
             record_only: false,
+            jobs: false,
             imported: false,
             nodes: None,
             home: None,
@@ -406,6 +411,8 @@ pub struct SaveAlertReceiver {
     pub options: BTreeMap<String, String>,
     /// Record each message in history instead of sending it.
     pub record_only: Option<bool>,
+    /// See [`AlertReceiver::jobs`].
+    pub jobs: Option<bool>,
     /// The nodes that may send, as a node set or group.
     pub nodes: Option<String>,
     /// The address of the web UI in links.
@@ -421,6 +428,15 @@ impl Call for SaveAlertReceiver {
     type Response = AlertChange;
     const ROUTE: Route =
         Route::control("alerts/receivers/save", Role::Admin).timeout(Duration::from_secs(60));
+}
+
+/// Lists the names of the receivers that can be told of the end of the caller's jobs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ListJobReceivers {}
+
+impl Call for ListJobReceivers {
+    type Response = Vec<String>;
+    const ROUTE: Route = Route::query("alerts/job-receivers").role(Role::User);
 }
 
 /// Sends a trial message to a receiver from its owner.

@@ -34,7 +34,7 @@ use configuration::config;
 use editing::{edit, input, receiver, unmatched};
 use inspection::{preview, reach, routes, search, state, why, windows};
 use peermon_runtime::{Context, Feature};
-use running::{deferred_mail, driver, service};
+use running::{deferred_mail, driver, job_messages, service};
 
 /// The alerts feature.
 pub const FEATURE: Feature = Feature {
@@ -57,6 +57,7 @@ fn start(cx: &Context) {
     why::register(cx);
     routes::register(cx);
     alertmanager::register(&service);
+    job_messages::register(&service);
     cx.supervise("alerts", &service, driver::run);
     cx.supervise("deferred mail", &service.deferred_mail, deferred_mail::run);
 }

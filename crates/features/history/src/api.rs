@@ -225,6 +225,10 @@ pub struct GpuUserTotals {
     pub held_seconds: f64,
     /// The part of that time in which they were idle.
     pub idle_seconds: f64,
+    /// The energy that they took in that time, in joules.
+    pub energy: Option<f64>,
+    /// The mean fraction of their multiprocessors that had work, where the driver reports it.
+    pub sm_active: Option<f64>,
 }
 
 /// One user in a usage report.

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 pub use peermon_job_report::{
     JobEnding, JobGpu, JobNode, JobOrder, JobOutcome, JobPart, JobReport, JobRequest, JobSetback,
-    JobState, JobTimeline, JobTotals, JobUsage, Launch, UserAllocation,
+    JobState, JobTerms, JobTimeline, JobTotals, JobUsage, Launch, UserAllocation,
 };
 
 /// Reports on a running or finished job across its nodes, including nodes that are down.
@@ -141,6 +141,8 @@ pub struct WaitingJob {
     /// Whether the `obstacles` leave it too few nodes, so that the end of other jobs cannot help.
     #[serde(default)]
     pub is_blocked: bool,
+    /// When the time limits of the running jobs will have freed what it needs, in Unix seconds. Earlier jobs can take that.
+    pub free_by: Option<Timestamp>,
     /// Up to eight nodes that would not take it even after their other jobs, with the reasons of `best`.
     #[serde(default)]
     pub obstacles: Vec<ExcludedNode>,
@@ -173,6 +175,9 @@ pub struct SubmitJob {
     pub name: String,
     /// What it needs. Its CPUs, memory and GPUs are granted on each node.
     pub query: BestQuery,
+    /// How it runs and ends.
+    #[serde(skip_serializing_if = "JobTerms::is_default")]
+    pub terms: JobTerms,
     /// Whether it waits for its turn. It then needs at least one CPU, and all `n` nodes.
     pub wait: bool,
     /// The time from an earlier response, by which the job keeps its place if the daemon restarts.
@@ -273,6 +278,9 @@ pub struct UpdateJob {
     pub user: Option<String>,
     /// What it asked of each node.
     pub request: JobRequest,
+    /// How it runs and ends. Its supervisors enforce a time limit.
+    #[serde(skip_serializing_if = "JobTerms::is_default")]
+    pub terms: JobTerms,
     /// When it was submitted, in Unix seconds. Defaults to its start.
     pub submitted: Option<Timestamp>,
     /// How long it has run, in seconds.
@@ -334,6 +342,8 @@ pub enum PartStep {
     Detach,
     /// The client does not know whether the job has started. If it has not, it never will there.
     Withdraw,
+    /// The job must end there, because it has failed on another node.
+    Abort,
     /// The job has ended there, and its grant is free.
     End,
 }

@@ -7,7 +7,12 @@ use peermon_node::turns::Ticket;
 
 /// Returns what identifies a job. Another user may copy its ID. The keys of one ID are adjacent.
 pub(crate) fn key(launch: &Launch) -> String {
-    format!("{} {}", launch.id, launch.user)
+    key_of(&launch.id, &launch.user)
+}
+
+/// Returns the [`key`] of the job that has this ID and owner.
+pub(crate) fn key_of(id: &str, user: &str) -> String {
+    format!("{id} {user}")
 }
 
 /// Returns the record of a job that has waited until `time`.
@@ -22,6 +27,7 @@ pub(crate) fn to_launch(ticket: &Ticket, time: Timestamp) -> Launch {
             cpus: request.cpus as u32,
             memory: request.mem as u64,
             gpus: request.gpus as u32,
+            gpu_share: ticket.query.gpu_share.unwrap_or(0.0) as u64,
         },
         submitted: ticket.submitted,
         start: ticket.submitted,

@@ -14,6 +14,7 @@ mod grants;
 mod journal;
 mod launch;
 mod list;
+mod messages;
 mod queue;
 mod record;
 mod recorder;
@@ -79,7 +80,8 @@ async fn call_node<R: Call>(cx: &Context, node: NodeId, request: &R) -> Result<R
 }
 
 fn start(cx: &Context) {
-    let recorder = recorder::Recorder::start(cx);
+    let messages = messages::Messages::open(cx);
+    let recorder = recorder::Recorder::start(cx, &messages);
     let jobs = Jobs {
         cx: cx.clone(),
         grants: grants::Grants::start(cx, &recorder),
@@ -92,4 +94,7 @@ fn start(cx: &Context) {
     cancel::register(&jobs);
     list::register(&jobs);
     report::register(&jobs);
+    cx.supervise("job messages", &(messages, jobs), |(messages, jobs)| {
+        messages.run(jobs)
+    });
 }

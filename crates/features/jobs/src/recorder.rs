@@ -1,5 +1,6 @@
 //! Feeds the bus to the tracker, and stores its summaries as events.
 
+use crate::messages::Messages;
 use crate::record::Record;
 use parking_lot::Mutex;
 use peermon_api::workloads::START_TIME;
@@ -28,6 +29,7 @@ const LAUNCHES_PER_SECOND: f64 = 1.0;
 #[derive(Clone)]
 pub(crate) struct Recorder {
     cx: Context,
+    messages: Messages,
     state: Arc<Mutex<State>>,
 }
 
@@ -44,9 +46,10 @@ struct State {
 }
 
 impl Recorder {
-    pub(crate) fn start(cx: &Context) -> Recorder {
+    pub(crate) fn start(cx: &Context, messages: &Messages) -> Recorder {
         let recorder = Recorder {
             cx: cx.clone(),
+            messages: messages.clone(),
             state: Arc::default(),
         };
         // A restarted task continues with the same receiver, so that it misses nothing.
@@ -85,6 +88,7 @@ impl Recorder {
 
     /// Stores a record of `peermon run`, unless its user has stored too many.
     pub(crate) fn store_launch(&self, launch: Launch) {
+        self.messages.handle_launch(&launch);
         let now = self.cx.host.now();
         let mut state = self.state.lock();
         state.quotas.retain(|_, bucket| {

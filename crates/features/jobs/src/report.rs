@@ -181,7 +181,11 @@ fn extent(job: &JobReport) -> JobExtent {
 }
 
 /// Returns the report without the comparison of the job's nodes.
-async fn gather(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobResponse, Error> {
+pub(crate) async fn gather(
+    jobs: Jobs,
+    caller: Caller,
+    request: GetJob,
+) -> Result<JobResponse, Error> {
     if request.id.is_empty() || request.id.contains(char::is_whitespace) {
         return Err(Error::BadRequest(
             "give a job ID, such as 4711 or run-3fa9c01d".into(),

@@ -127,6 +127,7 @@ fn to_launch(caller: &Caller, request: &UpdateJob) -> Result<Launch, Error> {
         user,
         state: JobState::Running,
         request: request.request,
+        terms: request.terms,
         submitted: request.submitted.unwrap_or(start).min(start),
         start,
         end,

@@ -24,6 +24,15 @@ pub(super) fn read(round: &Samples) -> BTreeMap<u32, GpuStatus> {
             set_field(gpu, sample);
         }
     }
+    let sizes = round.list.iter();
+    for sample in sizes.filter(|sample| sample.metric.is(&metrics::HOLDER_MEMORY)) {
+        let gpu = index(sample).and_then(|index| gpus.get_mut(&index));
+        let mut holders = gpu.into_iter().flat_map(|gpu| &mut gpu.holders);
+        let named = holder(sample, HeldThrough::Process);
+        if let Some(holder) = holders.find(|holder| **holder == named) {
+            holder.memory = Some(sample.value as u64);
+        }
+    }
     gpus
 }
 
@@ -57,16 +66,17 @@ fn set_field(gpu: &mut GpuStatus, sample: &Sample) {
         m if m.is(&metrics::MEMORY_TOTAL) => gpu.mem_total = Some(value as u64),
         m if m.is(&metrics::TEMPERATURE) => gpu.temperature = Some(value),
         m if m.is(&metrics::POWER) => gpu.power = Some(value),
-        m if m.is(&metrics::HOLDER) => gpu.holders.push(GpuHolder {
-            user: text(sample, "user"),
-            workload: workloads::from_labels(|name| sample.label(name)),
+        m if m.is(&metrics::SM_ACTIVE) => gpu.sm_active = Some(value),
+        m if m.is(&metrics::EXCLUSIVE) => gpu.is_exclusive = true,
+        m if m.is(&metrics::HOLDER) => {
             // A job of `peermon run` holds its GPUs before it has a process on them.
-            through: if value > 0.0 {
+            let through = if value > 0.0 {
                 HeldThrough::Process
             } else {
                 HeldThrough::Claim
-            },
-        }),
+            };
+            gpu.holders.push(holder(sample, through));
+        }
         m if m.is(&metrics::UNUSABLE) => {
             let mut causes = [GpuState::Faulty, GpuState::Lost].into_iter();
             let cause = causes.find(|state| sample.label("cause") == Some(state.name()));
@@ -74,6 +84,15 @@ fn set_field(gpu: &mut GpuStatus, sample: &Sample) {
             gpu.reason = text(sample, "reason");
         }
         _ => {}
+    }
+}
+
+fn holder(sample: &Sample, through: HeldThrough) -> GpuHolder {
+    GpuHolder {
+        user: text(sample, "user"),
+        workload: workloads::from_labels(|name| sample.label(name)),
+        through,
+        memory: None,
     }
 }
 

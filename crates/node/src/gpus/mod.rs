@@ -5,22 +5,20 @@
 
 mod idle;
 mod measured;
+mod series;
+mod shares;
 #[cfg(test)]
 mod tests;
 
 pub use idle::IdleGpu;
 pub use measured::GPUS_MAX;
-pub use peermon_placement::GpuRequirement;
+pub use peermon_placement::{GpuRequirement, GpuSharing};
 
 use idle::Earlier;
-use peermon_api::gpus::{
-    self as metrics, AssignedGpu, GpuAllocation, GpuHolder, GpuState, GpuStatus, HeldThrough,
-};
+use peermon_api::gpus::{AssignedGpu, GpuAllocation, GpuHolder, GpuState, GpuStatus, HeldThrough};
 use peermon_api::workloads::LocalJob;
-use peermon_api::{Call, Error, Route};
-use peermon_model::{
-    Facts, Instant, NodeId, Sample, Samples, Value, Workload, WorkloadKind, limits,
-};
+use peermon_api::{BestQuery, Call, Error, Route};
+use peermon_model::{Facts, Instant, NodeId, Samples, Value, Workload, WorkloadKind, limits};
 use peermon_placement::{GpuOffer, GpuSummary};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +36,6 @@ const READING_TTL: Duration = Duration::from_secs(10);
 const FORGET_AFTER: Duration = Duration::from_mins(10);
 /// The length of a user name or job ID from another node.
 const NAME_CHARS_MAX: usize = 64;
-/// The `user` label of GPUs whose holder is hidden or unknown.
-const UNKNOWN_USER: &str = "(unknown)";
 
 /// Asks a node to assign GPUs to a claim, to keep them for longer, or to release them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -59,10 +55,32 @@ impl Call for AssignGpus {
     const ROUTE: Route = Route::peer("gpus/assign");
 }
 
+/// Returns what a query asks of each node's GPUs.
+pub fn required(query: &BestQuery) -> GpuRequirement {
+    GpuRequirement {
+        count: query.gpu_count(),
+        memory: query.gpu_share.or(query.gpu_mem),
+        model: query.gpu_model.clone(),
+        sharing: match query.gpu_share {
+            Some(_) => GpuSharing::Allowed,
+            None => GpuSharing::Never,
+        },
+    }
+}
+
 /// Returns the GPUs that a job should get, or `None` if too few of `gpus` are free and suitable.
 ///
-/// It prefers those with the least memory, to keep the others for jobs that need them.
+/// It prefers those with the least memory, to keep the others for jobs that need them. A share goes to the fullest
+/// shared GPU that has room.
 pub fn pick(gpus: &[GpuStatus], required: &GpuRequirement) -> Option<Vec<AssignedGpu>> {
+    let shared = gpus.iter().filter(|gpu| {
+        required.sharing != GpuSharing::Never
+            && shared_offer(gpu).is_some_and(|offer| required.accepts(&offer))
+    });
+    if let Some(fullest) = shared.min_by_key(|gpu| shares::room(gpu)) {
+        return Some(vec![fullest.to_assigned()]);
+    }
+
     let is_suitable = |gpu: &&GpuStatus| offer(gpu).is_some_and(|offer| required.accepts(&offer));
     let mut suitable: Vec<_> = gpus.iter().filter(is_suitable).collect();
     suitable.sort_by_key(|gpu| (gpu.mem_total, gpu.index));
@@ -148,7 +166,7 @@ impl GpuPool {
             let since = resumed.or(continued.map(|(since, _)| since));
             device.idle = (gpu.state == GpuState::Held).then_some((since.unwrap_or(now), users));
         }
-        push_samples(&self.list(now), &mut round.list);
+        series::push(&self.list(now), &mut round.list);
     }
 
     /// Returns the GPUs that have been held but idle for at least `least`.
@@ -286,6 +304,7 @@ impl GpuPool {
                 mem_used: None,
                 temperature: None,
                 power: None,
+                sm_active: None,
                 ..gpu
             };
         }
@@ -295,6 +314,7 @@ impl GpuPool {
                 || !job.any(|job| self.ended_jobs.contains_key(&job.id))
         });
         gpu.holders.extend(self.reservations(&device.measured));
+        shares::describe(&mut gpu, &Vec::from_iter(self.jobs_on(&device.measured)));
         if gpu.state != GpuState::Free {
             return gpu;
         }
@@ -335,24 +355,17 @@ impl GpuPool {
                 user: user.cloned(),
             }),
             through,
-        };
-
-        // Indices move when an earlier GPU is partitioned anew.
-        let is_same = |assigned: &AssignedGpu| match gpu.uuid {
-            Some(_) => assigned.visible_as == gpu.visible_as,
-            None => assigned.index == gpu.index,
+            memory: None,
         };
 
         let mut holders = Vec::new();
         for lease in self.leases.values() {
-            if lease.devices.iter().any(is_same) {
+            if lease.devices.iter().any(|device| is_same(device, gpu)) {
                 holders.push(holder(HeldThrough::Claim, Some(&lease.owner), None));
             }
         }
-        for job in &self.jobs {
-            if job.gpus.iter().any(is_same) {
-                holders.push(holder(HeldThrough::Claim, Some(&job.user), Some(&job.id)));
-            }
+        for job in self.jobs_on(gpu) {
+            holders.push(holder(HeldThrough::Claim, Some(&job.user), Some(&job.id)));
         }
         for allocation in self.allocations.iter().flat_map(|all| &all.list) {
             if allocation.index == gpu.index {
@@ -361,6 +374,11 @@ impl GpuPool {
             }
         }
         holders
+    }
+
+    fn jobs_on(&self, gpu: &GpuStatus) -> impl Iterator<Item = &LocalJob> {
+        let has_gpu = |job: &&LocalJob| job.gpus.iter().any(|device| is_same(device, gpu));
+        self.jobs.iter().filter(has_gpu)
     }
 
     fn shortage(&self, now: Instant, required: &GpuRequirement) -> Error {
@@ -393,6 +411,7 @@ impl GpuPool {
             if let Some(offer) = self.offer_after_job(gpu) {
                 *summary.granted.entry(offer).or_default() += 1;
             }
+            summary.shared.extend(shared_offer(gpu));
             // A job alternates between the two, and every change would be gossiped.
             let state = match gpu.state {
                 GpuState::Busy | GpuState::Held => "in use",
@@ -413,6 +432,19 @@ fn offer(gpu: &GpuStatus) -> Option<GpuOffer> {
     Some(GpuOffer::new(&gpu.vendor, model, memory))
 }
 
+fn shared_offer(gpu: &GpuStatus) -> Option<GpuOffer> {
+    let model = gpu.model.as_deref().unwrap_or("GPU");
+    Some(GpuOffer::new(&gpu.vendor, model, shares::room(gpu)?))
+}
+
+/// Indices move when an earlier GPU is partitioned anew.
+fn is_same(assigned: &AssignedGpu, gpu: &GpuStatus) -> bool {
+    match gpu.uuid {
+        Some(_) => assigned.visible_as == gpu.visible_as,
+        None => assigned.index == gpu.index,
+    }
+}
+
 fn is_held_idle(gpu: &GpuStatus) -> bool {
     gpu.idle_seconds
         .is_some_and(|seconds| seconds >= IDLE_AFTER.as_secs_f64())
@@ -426,33 +458,4 @@ fn users(gpu: &GpuStatus) -> BTreeSet<String> {
 fn clean_name(name: &str) -> String {
     let printable = name.chars().filter(|c| !c.is_control());
     printable.take(NAME_CHARS_MAX).collect()
-}
-
-/// Appends the idle time of each GPU, and each user's GPUs. Users share a GPU equally.
-fn push_samples(gpus: &[GpuStatus], out: &mut Vec<Sample>) {
-    let mut held = BTreeMap::<String, (f64, f64)>::new();
-    for gpu in gpus {
-        let seconds = gpu.idle_seconds.unwrap_or(0.0);
-        let index = [gpu.index.to_string()];
-        out.push(Sample::labelled(&metrics::HELD_IDLE, index, seconds));
-        if !matches!(gpu.state, GpuState::Busy | GpuState::Held) {
-            continue;
-        }
-
-        let mut users = users(gpu);
-        if users.is_empty() {
-            users.insert(UNKNOWN_USER.into());
-        }
-        let share = 1.0 / users.len() as f64;
-        for user in users {
-            let (all, idle) = held.entry(user).or_default();
-            *all += share;
-            *idle += if is_held_idle(gpu) { share } else { 0.0 };
-        }
-    }
-
-    for (user, (all, idle)) in held {
-        out.push(Sample::labelled(&metrics::USER_HELD, [&user], all));
-        out.push(Sample::labelled(&metrics::USER_HELD_IDLE, [&user], idle));
-    }
 }

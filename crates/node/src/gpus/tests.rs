@@ -1,4 +1,6 @@
 use super::*;
+use peermon_api::gpus as metrics;
+use peermon_model::Sample;
 
 const PEER: NodeId = NodeId([1; 32]);
 const GIB: f64 = (1 << 30) as f64;
@@ -183,4 +185,44 @@ fn idle_time_continues_when_the_same_user_soon_renews_a_claim() {
         pool.handle_samples(now, &mut round(&[IDLE]));
         assert_eq!(pool.list(now)[0].idle_seconds, Some(expected), "{owner}");
     }
+}
+
+#[test]
+fn share_counts_for_its_memory_or_its_usage_and_an_excess_is_named() {
+    // Job 1 has a share of 15 GiB. `own` is what it is seen to use.
+    let check = |used: f64, own: Option<f64>, is_exclusive: bool| {
+        let mut pool = idle_pool(1);
+        let job = LocalJob {
+            id: "1".into(),
+            user: "ada".into(),
+            gpus: vec![pool.list(at(0))[0].to_assigned()],
+            gpu_share: 15 << 30,
+            ..LocalJob::default()
+        };
+        pool.handle_jobs(at(0), &[job]);
+        let mut round = round(&[(Some(0.5), used)]);
+        let holder = ["0", "job", "1", "", "ada"];
+        if let Some(own) = own {
+            round.list.extend([
+                Sample::labelled(&metrics::HOLDER_MEMORY, holder, own * GIB),
+                Sample::labelled(&metrics::HOLDER, holder, 1.0),
+            ]);
+        }
+        let exclusive = Sample::labelled(&metrics::EXCLUSIVE, ["0"], 1.0);
+        round.list.extend(is_exclusive.then_some(exclusive));
+        pool.handle_samples(at(1), &mut round);
+        let gpu = pool.list(at(1)).remove(0);
+        (shares::room(&gpu).map(|bytes| bytes >> 30), gpu.reason)
+    };
+
+    assert_eq!(check(10.0, Some(10.0), false), (Some(65), None));
+    assert_eq!(check(30.0, Some(10.0), false), (Some(45), None));
+    assert_eq!(check(10.0, None, false), (Some(65), None));
+    assert_eq!(check(30.0, None, false), (Some(50), None));
+    assert_eq!(check(10.0, Some(10.0), true), (None, None));
+    let excess = "job 1 of ada uses 30.0 GiB, and asked for 15.0 GiB";
+    assert_eq!(
+        check(30.0, Some(30.0), false),
+        (Some(50), Some(excess.into()))
+    );
 }

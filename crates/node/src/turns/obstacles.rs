@@ -1,11 +1,11 @@
 //! Says what keeps a job from starting, apart from other jobs.
 
-use super::{Ticket, rank};
-use crate::best;
+use super::{Pass, Ticket, rank};
+use crate::{best, gpus};
 use peermon_api::{BestQuery, Error, ExcludedNode};
 use peermon_expr::{Expression, NodeSchema};
-use peermon_model::{Instant, NodeEntry, Snapshot, units};
-use peermon_placement::{Claims, GpuRequirement, GpuSummary, Machine, NodeFilter, PlacementView};
+use peermon_model::{Instant, NodeEntry, Snapshot, Timestamp, units};
+use peermon_placement::{Claims, GpuSummary, Machine, NodeFilter, PlacementView};
 
 /// The names in a condition that change only when somebody changes the machine, besides its labels.
 const LASTING_NAMES: [&str; 11] = [
@@ -34,7 +34,7 @@ pub fn obstacles(table: &Snapshot, ticket: &Ticket, now: Instant) -> Result<Obst
     let unusable = super::ids(&ticket.unusable(table));
     fitting.retain(|node| !unusable.contains(node));
 
-    let mut nodes = rank(table, ticket, now, &claims, &[], true)?.left_out;
+    let mut nodes = rank(table, ticket, now, &claims, &[], Pass::Explained)?.left_out;
     nodes.retain(|node| node.id.parse().is_ok_and(|id| !fitting.contains(&id)));
 
     // A node that is down or drained matters only if it could take the job otherwise.
@@ -46,8 +46,16 @@ pub fn obstacles(table: &Snapshot, ticket: &Ticket, now: Instant) -> Result<Obst
     if nodes.iter().any(|node| !is_unsuited(node)) || !fitting.is_empty() {
         nodes.retain(|node| !is_unsuited(node));
     }
+
+    let view = PlacementView::new(table, now);
+    let required = gpus::required(&ticket.query);
+    let free_by = |id| view.free_by(table.node(id)?, ticket.request(), &required);
+    let mut times = Vec::from_iter(fitting.iter().filter_map(free_by));
+    times.sort_unstable();
+    let last = times.get(ticket.query.n - 1).copied();
     Ok(Obstacles {
         is_blocked: fitting.len() < ticket.query.n,
+        free_by: last.filter(|time| *time != Timestamp::default()),
         nodes,
     })
 }
@@ -57,6 +65,8 @@ pub fn obstacles(table: &Snapshot, ticket: &Ticket, now: Instant) -> Result<Obst
 pub struct Obstacles {
     /// Whether too few other nodes are left, so that the end of other jobs cannot help.
     pub is_blocked: bool,
+    /// When the time limits of the running jobs will have freed what it lacks.
+    pub free_by: Option<Timestamp>,
     /// The nodes and their reasons.
     pub nodes: Vec<ExcludedNode>,
 }
@@ -137,11 +147,7 @@ fn lack(
         return Some(format!("has only {total} of memory"));
     }
 
-    let required = GpuRequirement {
-        count: query.gpu_count(),
-        memory: query.gpu_mem,
-        model: query.gpu_model.clone(),
-    };
+    let required = gpus::required(query);
     let found = match GpuSummary::of(&node.record) {
         Some(gpus) if gpus.could_satisfy(&required) => return None,
         Some(gpus) => gpus.describe(),

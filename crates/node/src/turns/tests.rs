@@ -1,3 +1,5 @@
+mod shares;
+
 use super::*;
 use peermon_model::{Extension, NodeEntry, Record, Value, Vitals, vitals};
 use peermon_placement::{GpuOffer, GpuSummary, GrantTotals, UserGrants};
@@ -76,6 +78,7 @@ impl TestNode {
                 ..GrantTotals::default()
             },
             users: users.map(|user| self.held(Some(user))).collect(),
+            endings: Vec::new(),
         };
         if !self.users.is_empty() {
             record.extensions.insert(Extension::GRANTS, grants.encode());

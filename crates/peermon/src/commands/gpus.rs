@@ -9,9 +9,12 @@ use peermon_client::Client;
 
 /// List every GPU with its state, its use and who holds it
 ///
-/// Only a GPU in the state `free` is given to jobs. `busy` is working, and `held` belongs to a
-/// process, a claim or a Slurm job but is not working; IDLE says for how long. PROBLEM explains the
-/// states `faulty`, `lost`, `unknown` and `unavailable`.
+/// A job gets only a `free` GPU, unless it asks to share one.
+/// `busy` is working, and `held` belongs to a
+/// process, a claim or a Slurm job but is not working; IDLE says for how long. SM is the part of its
+/// multiprocessors that had work. SHARES is the memory that jobs with --gpu-share have asked for, and
+/// FREE IN the longest time until its jobs reach their time limits. PROBLEM explains the states
+/// `faulty`, `lost`, `unknown` and `unavailable`, and names a job that exceeds its share.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -56,28 +59,37 @@ fn table(gpus: &[GpuStatus]) -> Table {
         Column::text("MODEL", 190).shrinks_to(12),
         Column::text("STATE", 255),
         Column::number("BUSY", 245),
+        Column::number("SM", 180),
         Column::number("MEMORY", 210),
+        Column::number("SHARES", 215),
         Column::number("TEMP", 200),
         Column::text("USER", 240).shrinks_to(8),
         Column::text("WORKLOAD", 230).shrinks_to(10),
         Column::number("IDLE", 235),
-        Column::text("PROBLEM", 220).shrinks_to(16),
+        Column::number("FREE IN", 232),
+        Column::text("PROBLEM", 238).shrinks_to(16),
     ]);
+    let now = peermon_runtime::now();
     for gpu in gpus {
         let memory = gpu.mem_used.zip(gpu.mem_total);
         let format_memory =
             |(used, total): (u64, u64)| format!("{}/{}", bytes(used as f64), bytes(total as f64));
+        let shares = gpu.shares.iter().map(|share| share.granted as f64);
+        let left = gpu.free_by.map(|time| time.since(now).as_secs_f64().ceil());
         table.row(vec![
             Cell::new(sanitise(&gpu.node)),
             Cell::new(gpu.index.to_string()),
             Cell::optional(gpu.model.as_deref(), sanitise),
             Cell::new(gpu.state.name()).styled(style(gpu.state)),
             Cell::optional(gpu.busy, percent),
+            Cell::optional(gpu.sm_active, percent),
             Cell::optional(memory, format_memory),
+            Cell::optional(shares.reduce(|a, b| a + b), bytes),
             Cell::optional(gpu.temperature, |celsius| format!("{celsius:.0} °C")),
             Cell::optional(gpu.users().as_deref(), sanitise),
             Cell::optional(gpu.workloads().as_deref(), sanitise),
             Cell::optional(gpu.idle_seconds, seconds),
+            Cell::optional(left, seconds),
             Cell::optional(gpu.reason.as_deref(), sanitise),
         ]);
     }

@@ -179,6 +179,8 @@ fn gpu_table(users: &[GpuUserTotals]) -> Table {
         Column::number("GPU HOURS", 250),
         Column::number("IDLE HOURS", 245),
         Column::number("IDLE", 240),
+        Column::number("SM ACTIVE", 230),
+        Column::number("kWh", 235),
     ]);
     for user in users {
         let share = (user.held_seconds > 0.0).then_some(user.idle_seconds / user.held_seconds);
@@ -187,6 +189,8 @@ fn gpu_table(users: &[GpuUserTotals]) -> Table {
             Cell::new(format!("{:.2}", user.held_seconds / 3600.0)),
             Cell::new(format!("{:.2}", user.idle_seconds / 3600.0)),
             Cell::optional(share, percent),
+            Cell::optional(user.sm_active, percent),
+            Cell::optional(user.energy, peermon_job_report::format_kwh),
         ]);
     }
     table

@@ -7,6 +7,7 @@ mod delivery;
 mod dialect;
 pub(crate) mod fixture;
 mod import;
+mod jobs;
 mod prometheus;
 mod receivers;
 mod routing;

@@ -83,6 +83,26 @@ fn detached_job_of_1_1_keeps_the_path_of_its_output() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn jobs_of_1_1_keep_their_shares_and_their_terms() -> Result<()> {
+    let dir = TestDir::new()?;
+    let daemon = open(&dir, "job-terms-1.1")?;
+    let jobs = await_states(&daemon, "running", "lost")?;
+    let launch = |name: &str| jobs[name].launch.clone().context("no launch");
+    assert_eq!(launch("running")?.request.gpu_share, 2 << 30);
+    assert_eq!(launch("running")?.terms.time_limit, Some(3600));
+    ensure!(launch("failed")?.terms.notify);
+    daemon.shows("alert receiver list", "open to jobs")
+}
+
+/// Puts [`SSH`] in `directory`, and returns a `PATH` that finds it.
+pub(crate) fn install_local_ssh(directory: &Path) -> Result<String> {
+    let ssh = directory.join("ssh");
+    fs::write(&ssh, SSH)?;
+    fs::set_permissions(&ssh, Permissions::from_mode(0o755))?;
+    Ok(format!("{}:/usr/bin:/bin", directory.display()))
+}
+
 /// Waits until the jobs that had ended have their outcomes, and the job `name` has this state.
 fn await_states(daemon: &Daemon, name: &str, state: &str) -> Result<BTreeMap<String, JobTotals>> {
     eventually("the jobs", || {
@@ -137,21 +157,20 @@ fn record(frozen: &Path) -> Result<()> {
     let binary = std::env::var_os("PEERMON").map_or_else(|| BINARY.into(), PathBuf::from);
     let dir = TestDir::new()?;
     let mut daemon = start(&dir, &binary)?;
-    let ssh = dir.path().join("ssh");
-    fs::write(&ssh, SSH)?;
-    fs::set_permissions(&ssh, Permissions::from_mode(0o755))?;
+    let search_path = install_local_ssh(dir.path())?;
+    daemon.run("alert receiver add owners --webhook http://127.0.0.1:1 --jobs")?;
     daemon.shows("best --gpus 1", NAME)?;
 
     let run = |name: &str, options: &str, line: &str| {
         let mut command = daemon.command(&format!("run -q --name {name} {options} --"));
-        command.env("PATH", format!("{}:/usr/bin:/bin", dir.path().display()));
+        command.env("PATH", &search_path);
         let process = Process::spawn(command.arg(line).current_dir(dir.path()))?;
         daemon.shows("job list", name).map(|_| process)
     };
     let _clients = [
         run("finished", "", "true")?,
-        run("failed", "--detach", "exit 3")?,
-        run("running", "--gpus 1", "sleep 600")?,
+        run("failed", "--detach --notify", "exit 3")?,
+        run("running", "--gpu-share 2GiB --time 1h", "sleep 600")?,
         run("waiting", "--gpus 1 --wait", "true")?,
         run("cancelled", "--gpus 1 --wait", "true")?,
     ];

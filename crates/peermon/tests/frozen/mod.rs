@@ -1,6 +1,6 @@
 //! Starts a daemon from the state directory of every earlier version.
 
-mod jobs;
+pub(crate) mod jobs;
 mod origins;
 
 use crate::admin::fixture::start_with;

@@ -18,7 +18,7 @@ const LIBRARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../testdata/nvml/
 const SHOW_DEVICES: &str = "echo $CUDA_VISIBLE_DEVICES$ROCR_VISIBLE_DEVICES";
 
 /// Replaces a file atomically, because a daemon may be reading it.
-fn write(path: &Path, text: &str) -> Result<()> {
+pub(super) fn write(path: &Path, text: &str) -> Result<()> {
     fs::create_dir_all(path.parent().expect("a file in a directory"))?;
     let temporary = path.with_added_extension("new");
     fs::write(&temporary, text)?;
@@ -68,7 +68,7 @@ fn start(files: &Path) -> Result<Cluster> {
     Ok(cluster)
 }
 
-fn with_gpus(body: impl FnOnce(&Path, &SshEnv, &mut Cluster) -> Result<()>) {
+pub(super) fn with_gpus(body: impl FnOnce(&Path, &SshEnv, &mut Cluster) -> Result<()>) {
     if !installed(SSH) || !installed(&[("cc", "gcc")]) {
         return;
     }

@@ -1,5 +1,5 @@
 //! Two users' jobs through seeded faults: killed daemons and clients, partitions, stopped sshds and
-//! cancellations. The jobs' own log is the oracle. `SEED` chooses other faults.
+//! cancellations. Some share a GPU, reach a time limit, or have two nodes. The jobs' own log is the oracle. `SEED` chooses other faults.
 
 use super::ssh_env::{BINARY, OpenSsh, SshEnv, USERS};
 use super::{SSH, TIMEOUT, installed, wait_until_eligible};
@@ -25,26 +25,45 @@ const GPUS: usize = 2;
 const BATCH: usize = 4;
 /// A node that has failed several logins is avoided for minutes.
 const SWEEP_TIMEOUT: Duration = Duration::from_mins(10);
-/// Its arguments are the log, its name, its seconds and its exit status. A cancellation signals all its
-/// processes, so `log` starts none. A process that ignores SIGTERM gets SIGHUP.
+/// The memory of a GPU in bytes.
+const GPU_BYTES: u64 = 8_000_000_000;
+/// Its arguments are the log, its name, its seconds and its exit status. If that is a failure, a second part runs until
+/// it is ended. A cancellation signals all its processes, so `log` starts none. A process that ignores SIGTERM gets SIGHUP.
 const JOB: &str = r#"read -r node < /proc/sys/kernel/hostname
-log() { echo "$3 $2 $node/$CUDA_VISIBLE_DEVICES" >> "$1"; }
+log() { echo "$3 $2 $PEERMON_JOB_RANK $node/$CUDA_VISIBLE_DEVICES" >> "$1"; }
 trap 'log "$1" "$2" stop; exit 1' TERM
 log "$1" "$2" start
-sleep "$3" & wait $!
+seconds=$3
+[ "$PEERMON_JOB_RANK" = 0 ] || [ "$4" = 0 ] || seconds=200
+sleep "$seconds" & wait $!
 trap '' TERM HUP
 log "$1" "$2" end
 exit "$4"
 "#;
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Whole,
+    /// With this many bytes.
+    Share(u64),
+    /// It hangs, and has a time limit.
+    Hung,
+    /// It has two nodes.
+    Pair,
+}
+
 struct Job {
     user: u32,
+    kind: Kind,
     status: i32,
     /// `None` if its submission has failed.
     id: Option<String>,
     is_cancel_tried: bool,
     is_client_killed: bool,
 }
+
+/// A job's number, and a part's rank.
+type Part = (usize, u32);
 
 struct Sweep<'a> {
     env: SshEnv,
@@ -75,19 +94,28 @@ impl Sweep<'_> {
     fn submit(&mut self) -> Result<()> {
         let user = USERS[self.below(USERS.len())];
         let node = self.below(NODES);
-        let status = if self.below(5) == 0 { 3 } else { 0 };
+        let kind = match self.below(8) {
+            0..=2 => Kind::Share(GPU_BYTES / 8 * (1 + self.below(5) as u64)),
+            3 => Kind::Hung,
+            4 => Kind::Pair,
+            _ => Kind::Whole,
+        };
+        let one_in = if kind == Kind::Pair { 2 } else { 5 };
+        let status = if self.below(one_in) == 0 { 3 } else { 0 };
         let name = self.jobs.len().to_string();
-        let seconds = format!("{:.1}", self.below(15) as f64 / 10.0);
+        let seconds = match kind {
+            Kind::Hung => "200".into(),
+            _ => format!("{:.1}", self.below(15) as f64 / 10.0),
+        };
+        let request = match kind {
+            Kind::Whole => "--count=1".into(),
+            Kind::Share(bytes) => format!("--gpu-share={bytes}B"),
+            Kind::Hung => "--time=1s".into(),
+            Kind::Pair => "--count=2".into(),
+        };
 
         let options = [
-            "run",
-            "-q",
-            "--wait",
-            "-d",
-            "--gpus=1",
-            "-o/dev/null",
-            "--name",
-            &name,
+            "run", "-q", "--wait", "-d", "--gpus=1", &request, "-ooutput", "--name", &name,
         ];
         let script = [self.env.path("job"), self.env.path("log")];
         let job = [
@@ -105,6 +133,7 @@ impl Sweep<'_> {
         let id = String::from_utf8(output.stdout)?.trim().to_string();
         self.jobs.push(Job {
             user,
+            kind,
             status,
             id: output.status.success().then_some(id),
             is_cancel_tried: false,
@@ -128,7 +157,7 @@ impl Sweep<'_> {
         let mut cancel = self.command(self.jobs[number].user, node, &["job", "cancel", &id]);
         if cancel.status()?.success() {
             let mut log = File::options().append(true).open(self.env.path("log"))?;
-            log.write_all(format!("cancelled {number} -\n").as_bytes())?;
+            log.write_all(format!("cancelled {number} 0 -\n").as_bytes())?;
         }
         Ok(())
     }
@@ -203,32 +232,40 @@ impl Sweep<'_> {
             .collect())
     }
 
-    /// Checks that no job has run twice or after its cancellation, and that no GPU had two jobs.
-    /// Returns the names of the jobs that have started, and of those that have run to their end.
-    fn check_log(&self) -> Result<[BTreeSet<String>; 2]> {
-        let [mut started, mut ended, mut cancelled] = [(); 3].map(|()| BTreeSet::new());
-        let mut holders = BTreeMap::new();
+    /// Checks that no job has run twice or after its cancellation, and that each GPU had one job, or shares within its
+    /// memory. Returns the parts that have started, and those that have run to their end.
+    fn check_log(&self) -> Result<[BTreeSet<Part>; 2]> {
+        let [mut started, mut ended] = [(); 2].map(|()| BTreeSet::new());
+        let mut cancelled = BTreeSet::new();
+        let mut holders = BTreeMap::<_, BTreeMap<_, _>>::new();
         let log = self.env.read("log")?;
         for line in log.lines() {
-            let [event, name, gpu] = Vec::from_iter(line.split(' '))[..] else {
+            let [event, number, rank, gpu] = Vec::from_iter(line.split(' '))[..] else {
                 bail!("the log has {line:?}");
             };
+            let part: Part = (number.parse()?, rank.parse()?);
             ensure!(
-                event == "cancelled" || !cancelled.contains(name),
+                event == "cancelled" || !cancelled.contains(number),
                 "after its cancellation: {line}"
             );
+            let holders = holders.entry(gpu).or_default();
             match event {
                 "start" => {
-                    ensure!(started.insert(name.to_string()), "job {name} has run twice");
+                    ensure!(started.insert(part), "job {number} has run twice");
+                    let bytes = match self.jobs[part.0].kind {
+                        Kind::Share(bytes) => bytes,
+                        _ => GPU_BYTES,
+                    };
+                    holders.insert(part, bytes);
                     ensure!(
-                        holders.insert(gpu, name).is_none(),
-                        "two jobs had {gpu}: {line}"
+                        holders.values().sum::<u64>() <= GPU_BYTES,
+                        "{gpu} was granted too much, to {holders:?}: {line}"
                     );
                 }
-                "cancelled" => drop(cancelled.insert(name.to_string())),
+                "cancelled" => drop(cancelled.insert(number)),
                 _ => {
-                    holders.remove(gpu);
-                    ended.extend((event == "end").then(|| name.to_string()));
+                    holders.remove(&part);
+                    ended.extend((event == "end").then_some(part));
                 }
             }
         }
@@ -246,15 +283,29 @@ impl Sweep<'_> {
                 .entry(state.map_or("refused", JobState::name))
                 .or_default() += 1;
 
+            let [first, second] = [(number, 0), (number, 1)];
+            let has_started = started.contains(&first) || started.contains(&second);
+            let is_pair = job.kind == Kind::Pair;
+            let detail = record.map_or("", |record| &record.detail);
             let is_true = match state {
-                _ if job.id.is_none() => !started.contains(&name),
-                Some(JobState::Finished) => ended.contains(&name) && job.status == 0,
+                _ if job.id.is_none() => !has_started,
+                Some(JobState::Finished) => {
+                    ended.contains(&first) && ended.contains(&second) == is_pair && job.status == 0
+                }
+                // Once a part has been told to start, the other's node is not replaced.
+                Some(JobState::Failed) if detail.starts_with("not started") => {
+                    is_pair && !(started.contains(&first) && started.contains(&second))
+                }
+                Some(JobState::Failed) if job.kind == Kind::Hung => {
+                    detail.starts_with("reached its time limit") && !ended.contains(&first)
+                }
                 Some(JobState::Failed) => {
-                    ended.contains(&name)
-                        && record.is_some_and(|r| r.detail == format!("exit {}", job.status))
+                    ended.contains(&first)
+                        && !ended.contains(&second)
+                        && detail == format!("exit {}", job.status)
                 }
                 Some(JobState::Cancelled) => job.is_cancel_tried,
-                Some(JobState::Lost) => job.is_client_killed && !started.contains(&name),
+                Some(JobState::Lost) => job.is_client_killed && (is_pair || !has_started),
                 _ => false,
             };
             ensure!(is_true, "job {name} has an untrue record: {record:?}");
@@ -297,7 +348,7 @@ fn start_cluster(binary: &Path) -> Result<Cluster> {
         for (name, value) in [
             ("busy_ratio", 0.0),
             ("mem_used_bytes", 0.0),
-            ("mem_total_bytes", 8e9),
+            ("mem_total_bytes", GPU_BYTES as f64),
         ] {
             trace += &format!("sample peermon_gpu_device_{name}{{gpu=\"{gpu}\"}} {value} 0\n");
         }

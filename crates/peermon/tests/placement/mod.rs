@@ -6,6 +6,7 @@ mod gpus;
 mod job_faults;
 mod job_sweep;
 mod jobs;
+mod lab;
 mod ssh_env;
 mod surroundings;
 

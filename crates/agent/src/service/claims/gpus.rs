@@ -8,7 +8,7 @@ use peermon_api::gpus::AssignedGpu;
 use peermon_api::{BestResponse, Caller, ChooseRequest, ClaimView, Error};
 use peermon_model::NodeId;
 use peermon_node::Bidder;
-use peermon_node::gpus::{AssignGpus, GPUS_MAX, GpuRequirement};
+use peermon_node::gpus::{AssignGpus, GPUS_MAX, GpuRequirement, required};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,8 +33,7 @@ impl Claims {
         let template = AssignGpus {
             required: GpuRequirement {
                 count: 0,
-                memory: request.query.gpu_mem,
-                model: request.query.gpu_model.clone(),
+                ..required(&request.query)
             },
             ..AssignGpus::default()
         };

@@ -1,6 +1,7 @@
 //! Finds valid receivers and routes that cannot do what their author meant.
 
 use crate::api::{AlertReceiver, ReceiverKind};
+use crate::notify::job_message;
 use peermon_alert::Routing;
 use peermon_model::Matchers;
 use std::time::Duration;
@@ -28,6 +29,12 @@ pub(crate) fn conflict(receiver: &AlertReceiver) -> Option<&'static str> {
             "only mail has `to` and `from`; remove them"
         } else if *kind == ReceiverKind::Heartbeat && *routing != only_repeats {
             "a heartbeat has no alerts; leave out matchers, severity and grouping"
+        } else if receiver.jobs && matches!(kind, ReceiverKind::Heartbeat | ReceiverKind::Pagerduty)
+        {
+            "a message about a job is no heartbeat or incident; open another receiver to jobs"
+        } else if receiver.jobs && !job_message::may_pass(routing) {
+            "its severity or matchers keep out all messages about jobs, which are at most warnings and have \
+         alertname=job-ended; change those, or do not open it to jobs"
         } else if *kind == ReceiverKind::Alertmanager
             && routing.routed_as.is_none()
             && routing.repeat.get() >= RESOLVE_TIMEOUT

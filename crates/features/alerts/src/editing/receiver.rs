@@ -101,6 +101,7 @@ fn changed(
     receiver.target = request.target.unwrap_or(receiver.target);
     receiver.to = request.to.unwrap_or(receiver.to);
     receiver.record_only = request.record_only.unwrap_or(receiver.record_only);
+    receiver.jobs = request.jobs.unwrap_or(receiver.jobs);
     receiver.routing.severity = request.severity.unwrap_or(receiver.routing.severity);
     for (field, text) in [
         (&mut receiver.from, request.from),

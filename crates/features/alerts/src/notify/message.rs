@@ -24,6 +24,8 @@ const USUAL_LABELS: [(&str, &str); 2] = [("job", "node"), ("zone", "default")];
 pub(crate) struct Message {
     /// The alerts.
     pub(crate) notification: Notification,
+    /// Whether it is about the end of a job. Its one alert then neither fires nor is resolved.
+    pub(crate) is_about_job: bool,
     /// The receiver's name in the route tree. If it has one, messages have Alertmanager's form.
     pub(crate) routed_as: Option<String>,
     /// Whether the receiver is told of the end of an alert.
@@ -116,6 +118,9 @@ impl Message {
 
     /// Returns a line such as `[FIRING] node-down: node[01-40]`.
     pub(crate) fn subject(&self) -> String {
+        if let Some(job) = self.alerts().next().filter(|_| self.is_about_job) {
+            return job.message.trim_end_matches('.').into();
+        }
         let state = if self.is_closed() {
             "CLOSED".into()
         } else {
@@ -249,7 +254,11 @@ impl Message {
                 && !(*name == "summary" && alert.message.starts_with(text.trim()))
         });
         fields.extend(annotations.map(|(name, text)| (heading(name), text.trim().into())));
-        fields.push(("Chart".into(), self.link(alert)));
+        if self.is_about_job {
+            fields.retain(|(name, _)| !["Severity", "Labels"].contains(&name.as_str()));
+        }
+        let link = if self.is_about_job { "Report" } else { "Chart" };
+        fields.push((link.into(), self.link(alert)));
         fields.retain(|(_, value)| !value.is_empty());
 
         let width = fields
@@ -346,6 +355,7 @@ pub(crate) mod tests {
                 }],
                 ..Notification::default()
             },
+            is_about_job: false,
             routed_as: None,
             sends_resolved: true,
             is_abridged: false,

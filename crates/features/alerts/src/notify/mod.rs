@@ -18,6 +18,7 @@ mod discord;
 mod error;
 mod fields;
 mod heartbeat;
+pub(crate) mod job_message;
 mod kind;
 mod limit;
 mod message;

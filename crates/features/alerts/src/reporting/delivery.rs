@@ -2,10 +2,13 @@
 
 use crate::api::{AlertReceiver, ReceiverKind};
 use crate::configuration::{config, settings};
-use crate::notify::{DeferredMail, Delivery, Error, Integration, MailRefusal, Message, command};
+use crate::notify::{
+    DeferredMail, Delivery, Error, Integration, MailRefusal, Message, command, job_message,
+};
 use crate::reporting::{events, links};
 use peermon_alert::template::Templates;
 use peermon_alert::{AlertAction, Notification, NotifiedAlert, SEND_TIMEOUT, SendOutcome};
+use peermon_api::job_message::JobMessage;
 use peermon_api::{Alert, AlertSeverity, AlertState};
 use peermon_model::Labels;
 use peermon_runtime::{Context, now};
@@ -50,6 +53,19 @@ pub(crate) async fn send(
         cx.count("alerts.dropped.recipients", refusals.len() as u64);
     }
     result
+}
+
+/// Makes one attempt to deliver the message about a job's end.
+pub(crate) async fn send_job(
+    cx: &Context,
+    name: &str,
+    job: &JobMessage,
+) -> Result<Delivery, Error> {
+    let receiver = settings::usable_receiver(cx, name)?;
+    let mut message = message(cx, Notification::default(), Some(&receiver));
+    message.notification = job_message::notification(name, job, &message.base_url);
+    message.is_about_job = true;
+    in_time(attempt(cx, receiver, &message)).await
 }
 
 /// Makes another attempt to deliver a mail to one of a receiver's addresses.
@@ -260,6 +276,7 @@ fn message(cx: &Context, notification: Notification, receiver: Option<&AlertRece
     };
     Message {
         notification,
+        is_about_job: false,
         routed_as: receiver.and_then(|receiver| receiver.routing.routed_as.clone()),
         sends_resolved: receiver.is_none_or(|receiver| receiver.routing.send_resolved),
         waiting_addresses: BTreeSet::new(),

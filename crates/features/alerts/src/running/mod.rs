@@ -10,6 +10,7 @@
 
 pub(crate) mod deferred_mail;
 pub(crate) mod driver;
+pub(crate) mod job_messages;
 pub(crate) mod problems;
 pub(crate) mod service;
 pub(crate) mod store;

@@ -9,7 +9,7 @@ use crate::reading::types::window::{SECONDS_MAX, Window};
 use crate::recording::recorder::{HEARTBEAT, TICK, USER_CPUS, USER_LABEL, USER_MEMORY};
 use crate::recording::signals::MEMORY_TOTAL;
 use crate::{bucket_time, ceil_seconds, host_selector, long_name, seconds, timestamps};
-use peermon_api::gpus::{USER_HELD, USER_HELD_IDLE};
+use peermon_api::gpus::{USER_HELD, USER_HELD_IDLE, USER_POWER, USER_SM_ACTIVE};
 use peermon_api::{Caller, Error};
 use peermon_model::{SeriesKey, Timestamp};
 use peermon_runtime::now;
@@ -58,6 +58,8 @@ pub(super) async fn serve(
         &USER_MEMORY.name,
         &USER_HELD.name,
         &USER_HELD_IDLE.name,
+        &USER_POWER.name,
+        &USER_SM_ACTIVE.name,
         MEMORY_TOTAL,
         "cpu.busy",
         "mem.available",
@@ -172,27 +174,30 @@ fn utilisation(found: &Selected, node: &str, range: &Range<i64>, existed: bool) 
 }
 
 fn gpu_users(found: &Selected) -> Vec<GpuUserTotals> {
-    let mut users = BTreeMap::new();
+    let metrics = [&USER_HELD, &USER_HELD_IDLE, &USER_POWER, &USER_SM_ACTIVE];
+    // For each of those, its integral over time, and that time.
+    let mut by_user = BTreeMap::<_, [Option<(f64, f64)>; 4]>::new();
     for (key, data) in &found.series {
-        let is_held = key.metric == USER_HELD.name;
+        let index = metrics.iter().position(|metric| key.metric == metric.name);
         let name = key.labels.get(USER_LABEL).filter(|_| key.labels.len() == 1);
-        let name = name.filter(|_| is_held || key.metric == USER_HELD_IDLE.name);
-        let Some((name, bucket)) = name.zip(data.buckets.first()) else {
+        let (Some(index), Some(name), Some(bucket)) = (index, name, data.buckets.first()) else {
             continue;
         };
-        let user = users.entry(name).or_insert_with(|| GpuUserTotals {
-            user: name.into(),
-            ..GpuUserTotals::default()
-        });
-        let seconds = bucket.sum * round_seconds(found, &key.target);
-        if is_held {
-            user.held_seconds += seconds;
-        } else {
-            user.idle_seconds += seconds;
-        }
+        let round = round_seconds(found, &key.target);
+        let (integral, seconds) = by_user.entry(name).or_default()[index].get_or_insert_default();
+        *integral += bucket.sum * round;
+        *seconds += bucket.count as f64 * round;
     }
 
-    let mut users: Vec<_> = users.into_values().collect();
+    let totals = by_user.into_iter();
+    let totals = totals.map(|(name, [held, idle, power, active])| GpuUserTotals {
+        user: name.into(),
+        held_seconds: held.unwrap_or_default().0,
+        idle_seconds: idle.unwrap_or_default().0,
+        energy: power.map(|(joules, _)| joules),
+        sm_active: active.map(|(integral, seconds)| integral / seconds),
+    });
+    let mut users = Vec::from_iter(totals);
     users.sort_by(|a, b| b.idle_seconds.total_cmp(&a.idle_seconds));
     users
 }

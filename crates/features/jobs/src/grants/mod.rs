@@ -1,8 +1,10 @@
 //! The jobs of `peermon run` on this node, from their grant to their end.
 //!
-//! The [`table`] decides, with the sums of CPUs and memory in [`pool`]. This module saves it, tells
-//! the rest of the daemon about it, and connects it to peers and to the jobs' [`supervisors`].
+//! The [`table`] decides, with the sums of CPUs and memory in [`pool`], and the GPUs in [`holdings`]. This module
+//! saves it, tells the rest of the daemon about it, and connects it to peers and to the jobs' [`supervisors`].
 
+mod aborts;
+mod holdings;
 mod pool;
 mod supervisors;
 mod table;
@@ -93,7 +95,7 @@ pub(crate) struct Grants {
     journal: Journal,
     table: Arc<Mutex<Table>>,
     has_jobs: Arc<Notify>,
-    /// Changes when a job may have been cancelled.
+    /// Changes when a job may have to end.
     cancellations: watch::Sender<()>,
 }
 
@@ -195,6 +197,12 @@ impl Grants {
                 true => self.journal.save(Survive::Crash).await,
                 false => Err(Error::Conflict("the job may have started".into())),
             },
+            PartStep::Abort => {
+                if self.change(|table, _| table.abort(&key)) {
+                    self.cancellations.send_replace(());
+                }
+                self.journal.save(Survive::Crash).await
+            }
             PartStep::End => {
                 let outcome = launch.outcome.unwrap_or_default();
                 let is_cancel = outcome.kind == JobEnding::Cancelled;
@@ -258,6 +266,9 @@ impl Grants {
                 Effect::Save(part) => self.journal.set(part.key(), &part),
                 Effect::Forget(key) => self.journal.forget(&key),
                 Effect::Record(launch) => self.recorder.store_launch(*launch),
+                Effect::Abort(launch) => {
+                    self.cx.spawn(aborts::spread(self.cx.clone(), *launch));
+                }
             }
         }
         let summary = table.summary().map(|summary| summary.encode());

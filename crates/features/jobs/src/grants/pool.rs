@@ -197,7 +197,11 @@ impl GrantPool {
         let mut users = Vec::from_iter(users.into_values());
         users.sort_by_key(|sum| std::cmp::Reverse((sum.gpus, sum.cpus)));
         let totals = self.totals;
-        (!self.is_idle()).then_some(GrantSummary { totals, users })
+        (!self.is_idle()).then_some(GrantSummary {
+            totals,
+            users,
+            endings: Vec::new(),
+        })
     }
 
     /// While jobs start and end, the estimate changes only as far as the measurements prove it wrong.

@@ -114,8 +114,9 @@ async fn serve(grants: &Grants, stream: UnixStream, uid: u32, place: Arc<()>) ->
                 report = peer.read() => break report?,
                 Ok(()) = cancellations.changed() => {}
             }
-            if grants.table.lock().is_cancelled(&key) {
-                peer.write(&Verdict::Cancel).await?;
+            let verdict = grants.table.lock().ending_verdict(&key);
+            if let Some(verdict) = verdict {
+                peer.write(&verdict).await?;
             }
         };
     }

@@ -11,6 +11,7 @@
 #[cfg(test)]
 mod tests;
 
+use super::holdings;
 use super::pool::GrantPool;
 use crate::launch::{key, to_launch};
 use peermon_api::Error;
@@ -18,13 +19,12 @@ use peermon_api::gpus::{AssignedGpu, GpuStatus};
 use peermon_api::workloads::{JobProcess, LocalJob};
 use peermon_job_report::{JobEnding, JobOutcome, JobRequest, JobState, Launch, Usage};
 use peermon_model::{Instant, Resources, Timestamp};
-use peermon_node::gpus::{GpuRequirement, pick};
 use peermon_node::turns::Ticket;
 use peermon_placement::{GrantSummary, Machine};
 use peermon_supervisor::ProcessId;
 use peermon_supervisor::daemon::{Report, Verdict};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The jobs on one node. Only jobs that ask for nothing can reach it.
@@ -66,6 +66,8 @@ pub(super) struct Part {
     /// The boot in which the grant was taken, or empty.
     boot: String,
     is_cancelled: bool,
+    /// Whether it must end, because the job has failed on another node.
+    is_aborted: bool,
     #[serde(skip)]
     expiry: Instant,
     #[serde(skip)]
@@ -114,6 +116,38 @@ impl Part {
         }
     }
 
+    /// Returns whether it has failed in a way that ends the job's other parts.
+    pub(super) fn ends_others(&self) -> bool {
+        let mut outcome = self.launch.outcome.iter();
+        self.launch.terms.coupled
+            && self.stage() == Stage::Supervised
+            && outcome.any(JobOutcome::ends_other_parts)
+    }
+
+    /// Returns what its supervisor must be told to end the running job.
+    fn ending_verdict(&self) -> Option<Verdict> {
+        let aborted = self.is_aborted.then_some(Verdict::Abort);
+        self.is_cancelled.then_some(Verdict::Cancel).or(aborted)
+    }
+
+    fn to_local(&self) -> LocalJob {
+        LocalJob {
+            id: self.launch.id.clone(),
+            name: self.launch.name.clone(),
+            user: self.launch.user.clone(),
+            cpus: self.launch.request.cpus,
+            memory: self.launch.request.memory,
+            gpus: self.gpus.clone(),
+            gpu_share: self.launch.request.gpu_share,
+            // The time limit counts from the supervisor's start.
+            deadline: self.launch.deadline().filter(|_| self.supervisor.is_some()),
+            process: self.supervisor.as_ref().map(|supervisor| JobProcess {
+                pid: supervisor.process.pid,
+                uid: supervisor.uid,
+            }),
+        }
+    }
+
     fn has_ending(&self, kind: JobEnding) -> bool {
         self.launch.outcome.iter().any(|o| o.kind == kind)
     }
@@ -127,6 +161,8 @@ pub(super) enum Effect {
     Forget(String),
     /// Store this as an event.
     Record(Box<Launch>),
+    /// End the other parts of this job.
+    Abort(Box<Launch>),
 }
 
 /// How to find out whether a job without a connected supervisor still runs.
@@ -167,6 +203,9 @@ impl Table {
             let key = part.key();
             let has_rebooted = !part.boot.is_empty() && part.boot != boot;
             if part.launch.outcome.is_some() {
+                // The other nodes may not have heard of it.
+                let unsent = part.ends_others().then(|| part.launch.clone().into());
+                table.effects.extend(unsent.map(Effect::Abort));
                 table.remember(part);
             } else if has_rebooted && part.stage() == Stage::Taken {
                 // The job may have gone to another node, or have started without this daemon.
@@ -194,11 +233,10 @@ impl Table {
         self.check_room(&key)?;
 
         // The job's earlier offer may still be here.
-        let count = launch.request.gpus as usize;
-        let earlier = self.active.get(&key).map(|part| part.gpus.clone());
-        let gpus = match earlier.filter(|gpus| gpus.len() == count) {
-            Some(gpus) => gpus,
-            None => self.pick_gpus(ticket, gpus)?,
+        let earlier = self.active.get(&key);
+        let gpus = match earlier.filter(|part| part.launch.request == launch.request) {
+            Some(part) => part.gpus.clone(),
+            None => holdings::pick(&self.jobs(), gpus, &ticket.query)?,
         };
         self.end(at, &key, JobOutcome::moved());
         let request = to_resources(launch.request);
@@ -214,7 +252,10 @@ impl Table {
             ..Part::default()
         };
         self.active.insert(key, part);
-        debug_assert!(self.has_distinct_gpus(), "a GPU is granted twice");
+        debug_assert!(
+            !holdings::has_conflict(&self.jobs()),
+            "a GPU is granted twice"
+        );
         Ok((self.pool.serial(), gpus))
     }
 
@@ -237,6 +278,8 @@ impl Table {
 
         let part = self.active.get_mut(&key).ok_or_else(expired)?;
         part.launch = Launch {
+            // It has what was offered, whatever its client says now.
+            request: part.launch.request,
             state: JobState::Running,
             start: at.time,
             end: at.time,
@@ -339,6 +382,20 @@ impl Table {
         is_found
     }
 
+    /// Ends a part because its job has failed on another node. Returns whether that is news.
+    pub(super) fn abort(&mut self, key: &str) -> bool {
+        let Some(part) = self
+            .active
+            .get_mut(key)
+            .filter(|part| !part.is_aborted && part.stage() != Stage::Offered)
+        else {
+            return false;
+        };
+        part.is_aborted = true;
+        self.effects.push(Effect::Save(part.clone().into()));
+        true
+    }
+
     /// Returns the key of the part on which a supervisor may report.
     pub(super) fn find(&self, report: &Report) -> Option<String> {
         let tables = [&self.active, &self.ended].into_iter();
@@ -409,8 +466,9 @@ impl Table {
                 self.end(&Moment { time, ..*at }, &key, outcome);
                 Verdict::Saved
             }
-            None if part.is_cancelled => Verdict::Cancel,
-            None => Verdict::Proceed,
+            // Only a job that has started can end with an outcome.
+            None if report.group.is_none() && !part.is_cancelled => Verdict::Proceed,
+            None => part.ending_verdict().unwrap_or(Verdict::Proceed),
         }
     }
 
@@ -488,8 +546,9 @@ impl Table {
         std::mem::take(&mut self.effects)
     }
 
-    pub(super) fn is_cancelled(&self, key: &str) -> bool {
-        self.active.get(key).is_some_and(|part| part.is_cancelled)
+    /// Returns the verdict that ends a running job, if it must end.
+    pub(super) fn ending_verdict(&self, key: &str) -> Option<Verdict> {
+        self.active.get(key)?.ending_verdict()
     }
 
     /// Returns whether a job has no grant, so that nothing depends on its being saved.
@@ -503,24 +562,14 @@ impl Table {
 
     /// Returns what the node's record should say, or `None` if it is idle.
     pub(super) fn summary(&self) -> Option<GrantSummary> {
-        self.pool.summary()
+        let mut summary = self.pool.summary()?;
+        holdings::complete(&mut summary, &self.jobs());
+        Some(summary)
     }
 
     /// Returns the jobs that hold something.
     pub(super) fn jobs(&self) -> Vec<LocalJob> {
-        let describe = |part: &Part| LocalJob {
-            id: part.launch.id.clone(),
-            name: part.launch.name.clone(),
-            user: part.launch.user.clone(),
-            cpus: part.launch.request.cpus,
-            memory: part.launch.request.memory,
-            gpus: part.gpus.clone(),
-            process: part.supervisor.as_ref().map(|supervisor| JobProcess {
-                pid: supervisor.process.pid,
-                uid: supervisor.uid,
-            }),
-        };
-        self.active.values().map(describe).collect()
+        self.active.values().map(Part::to_local).collect()
     }
 
     /// Returns the records of the jobs that have taken their grants, as of `time`.
@@ -558,30 +607,6 @@ impl Table {
         Ok(())
     }
 
-    fn pick_gpus(&self, ticket: &Ticket, gpus: &[GpuStatus]) -> Result<Vec<AssignedGpu>, Error> {
-        let required = GpuRequirement {
-            count: ticket.query.gpu_count(),
-            memory: ticket.query.gpu_mem,
-            model: ticket.query.gpu_model.clone(),
-        };
-        if required.count == 0 {
-            return Ok(Vec::new());
-        }
-        let granted = BTreeSet::from_iter(self.granted_gpus());
-        let mut left = gpus.to_vec();
-        left.retain(|gpu| !granted.contains(&(&*gpu.vendor, &*gpu.visible_as)));
-        pick(&left, &required).ok_or_else(|| Error::Conflict(format!("it lacks {required}")))
-    }
-
-    fn granted_gpus(&self) -> impl Iterator<Item = (&str, &str)> {
-        let gpus = self.active.values().flat_map(|part| &part.gpus);
-        gpus.map(|gpu| (&*gpu.vendor, &*gpu.visible_as))
-    }
-
-    fn has_distinct_gpus(&self) -> bool {
-        BTreeSet::from_iter(self.granted_gpus()).len() == self.granted_gpus().count()
-    }
-
     /// Adds a part whether or not it fits, because its job is already running.
     fn restore(&mut self, at: &Moment, part: Part) {
         let key = part.key();
@@ -602,9 +627,9 @@ impl Table {
         // The later of two records counts.
         part.launch.end = at.time.max(part.launch.end) + Duration::from_micros(1);
         part.supervisor = None;
-        let granted = BTreeSet::from_iter(self.granted_gpus());
+        let jobs = self.jobs();
         part.gpus
-            .retain(|gpu| !granted.contains(&(&*gpu.vendor, &*gpu.visible_as)));
+            .retain(|gpu| holdings::on(&jobs, gpu).next().is_none());
         self.restore(at, part);
     }
 
@@ -635,6 +660,9 @@ impl Table {
                 .push(Effect::Record(part.launch.clone().into()));
         }
         self.effects.push(Effect::Save(part.clone().into()));
+        if part.ends_others() {
+            self.effects.push(Effect::Abort(part.launch.clone().into()));
+        }
         self.remember(part);
     }
 

@@ -27,8 +27,8 @@ use futures_util::future::join_all;
 use logins::{Attempt, Logins};
 use parking_lot::Mutex;
 use peermon_api::{BestQuery, BestResponse, Caller, Error, ExcludedNode};
-use peermon_job_report::JobOutcome;
-use peermon_model::{Extension, Instant, NodeId, Resources, Snapshot};
+use peermon_job_report::{JobOutcome, Launch};
+use peermon_model::{Extension, Instant, NodeId, Snapshot};
 use peermon_node::turns::{self, Decision, Planner, Ticket};
 use peermon_placement::GrantTotals;
 use peermon_runtime::{Context, blocking, now};
@@ -59,10 +59,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// A grant that the table may not show yet.
 struct Pending {
-    job: String,
-    user: String,
+    ticket: Arc<Ticket>,
     node: NodeId,
-    weight: Resources,
     /// The grant's serial number, and the time of the node's answer.
     answer: Option<(u32, Instant)>,
 }
@@ -162,7 +160,10 @@ impl Queue {
         if ticket.waits {
             ticket.query.cpus = ticket.query.cpus.max(Some(1));
         }
-        let launch = to_launch(&ticket, now());
+        let launch = Launch {
+            terms: request.terms,
+            ..to_launch(&ticket, now())
+        };
         check(&launch)?;
         check_size(&ticket)?;
         check_scope(request.scope.as_ref())?;
@@ -279,6 +280,7 @@ impl Queue {
         for ticket in state.waiting.handle_plan(reviewed) {
             let mut launch = to_launch(&ticket, now());
             if let Some(saved) = state.submissions.launch(&key(&launch)) {
+                launch.terms = saved.terms;
                 launch.setbacks.clone_from(&saved.setbacks);
             }
             self.recorder.store_launch(launch);
@@ -329,14 +331,14 @@ impl Queue {
             state.avoided.retain(|_, until| *until > now);
             state.pending.retain(|grant| !grant.is_shown(&table, now));
             let pending = state.pending.iter();
-            let pending = Vec::from_iter(pending.map(|p| (p.node, p.user.clone(), p.weight)));
+            let pending = Vec::from_iter(pending.map(|p| (p.node, Arc::clone(&p.ticket))));
             (Vec::from_iter(state.avoided.keys().copied()), pending)
         };
 
         let planned = blocking(move || {
             let mut planner = Planner::new(&table, now, avoided);
-            for (node, user, weight) in pending {
-                planner.add_grant(node, &user, weight);
+            for (node, ticket) in pending {
+                planner.add_grant(node, &ticket);
             }
             let decisions = planner.plan(&tickets).into_iter();
             decisions
@@ -372,11 +374,10 @@ impl Queue {
                     for node in node_ids(&found).filter(|_| scope.is_some()) {
                         state.logins.handle_start(now, attempt(&ticket, node));
                     }
+                    let shared = Arc::new(ticket.clone());
                     state.pending.extend(node_ids(&found).map(|node| Pending {
-                        job: ticket.id.clone(),
-                        user: ticket.user.clone(),
+                        ticket: Arc::clone(&shared),
                         node,
-                        weight: ticket.weight(),
                         answer: None,
                     }));
                     self.cx.spawn(self.clone().ask(ticket, found));
@@ -415,7 +416,7 @@ impl Queue {
             match answer {
                 Ok(granted) => {
                     let is_own =
-                        |grant: &&mut Pending| grant.job == ticket.id && grant.node == node;
+                        |grant: &&mut Pending| grant.ticket.id == ticket.id && grant.node == node;
                     for grant in state.pending.iter_mut().filter(is_own) {
                         grant.answer = Some((granted.serial, now));
                     }
@@ -445,7 +446,7 @@ impl Queue {
         });
         let is_granted = turn.is_some();
         if !state.waiting.end_asking(now, &ticket.id, turn) || !is_granted {
-            state.pending.retain(|grant| grant.job != ticket.id);
+            state.pending.retain(|grant| grant.ticket.id != ticket.id);
             self.withdraw(&mut state.logins, &ticket, &found);
         }
         self.has_changed.notify_one();

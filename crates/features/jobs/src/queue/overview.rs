@@ -8,7 +8,7 @@ use crate::report::node_name;
 use futures_util::future::join_all;
 use peermon_api::{BestQuery, Caller, Error};
 use peermon_job_report::JobRequest;
-use peermon_model::{Instant, NodeId, Snapshot, units};
+use peermon_model::{Instant, NodeId, Snapshot, Timestamp, units};
 use peermon_node::turns::{self, Obstacles, Shares, Ticket};
 use peermon_runtime::blocking;
 use std::collections::BTreeMap;
@@ -101,12 +101,16 @@ fn to_waiting_job(ticket: &Ticket, place: u32, obstacles: &Obstacles) -> Waiting
             };
             format!("{}: {}{more}; needs {needs}", first.name, first.reason)
         }
-        _ => format!("needs {needs}"),
+        _ => match obstacles.free_by {
+            Some(time) => format!("{}; needs {needs}", describe_wait(time, place)),
+            None => format!("needs {needs}"),
+        },
     };
     WaitingJob {
         detail: format!("{}; {text}", ordinal(place)),
         needs,
         is_blocked: obstacles.is_blocked,
+        free_by: obstacles.free_by,
         obstacles: obstacles
             .nodes
             .iter()
@@ -118,6 +122,15 @@ fn to_waiting_job(ticket: &Ticket, place: u32, obstacles: &Obstacles) -> Waiting
         user: launch.user,
         submitted: launch.submitted,
         place,
+    }
+}
+
+fn describe_wait(free_by: Timestamp, place: u32) -> String {
+    let left = free_by.since(peermon_runtime::now()).as_secs_f64().ceil();
+    let left = units::seconds(left.max(1.0));
+    match place {
+        1 => format!("room within {left}"),
+        _ => format!("room within {left}, unless earlier jobs take it"),
     }
 }
 
@@ -134,10 +147,15 @@ fn describe_request(request: JobRequest, query: &BestQuery) -> String {
     }
     let gpus = JobRequest {
         gpus: request.gpus,
+        gpu_share: request.gpu_share,
         ..JobRequest::default()
     };
     // A waiting job always asks for a CPU.
-    let rest = JobRequest { gpus: 0, ..request };
+    let rest = JobRequest {
+        gpus: 0,
+        gpu_share: 0,
+        ..request
+    };
     format!("{gpus} ({kind}), {rest}")
 }
 
@@ -157,9 +175,12 @@ fn user_shares(shares: &Shares, tickets: &[Ticket]) -> Vec<JobShare> {
     for (user, held) in shares.users() {
         let sum = users.entry(user).or_default();
         sum.share = shares.dominant(user);
-        sum.held.cpus = held.cpus as u32;
-        sum.held.memory = held.mem as u64;
-        sum.held.gpus = held.gpus as u32;
+        sum.held = JobRequest {
+            cpus: held.resources.cpus as u32,
+            memory: held.resources.mem as u64,
+            gpus: held.resources.gpus as u32,
+            gpu_share: held.gpu_share as u64,
+        };
     }
     for ticket in tickets {
         users.entry(&ticket.user).or_default().waiting += 1;

@@ -134,6 +134,9 @@ struct AddArgs {
     /// Send only what matches, such as team=storage, 'team!=ops' or 'job=~node.*' (repeatable)
     #[arg(long = "match", value_name = "MATCHER", help_heading = "Routing")]
     matchers: Vec<String>,
+    /// Also send the messages of `peermon run --notify`, which have the labels alertname=job-ended, user and state
+    #[arg(long, help_heading = "Routing")]
+    jobs: bool,
     /// Alerts with the same values of these labels share a message [default: alertname; for --pagerduty,
     /// "...", which stands for all labels]
     #[arg(
@@ -237,6 +240,7 @@ fn add(args: AddArgs, client: &dyn Connection, output: &mut Output<'_>) -> Resul
         options: options.collect(),
         nodes: args.nodes,
         link: args.link,
+        jobs: args.jobs,
         routing,
         ..AlertReceiver::new(kind, target)
     };
@@ -312,6 +316,7 @@ fn describe_routing(view: &AlertReceiverView) -> String {
     if parts.is_empty() && view.receiver.kind != ReceiverKind::Heartbeat {
         parts.push("all".into());
     }
+    parts.extend(view.receiver.jobs.then(|| "open to jobs".into()));
     parts.extend(view.receiver.record_only.then(|| "only recorded".into()));
     parts.join(", ")
 }

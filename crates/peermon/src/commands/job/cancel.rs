@@ -4,13 +4,11 @@
 //! with ssh and ends the job's processes itself.
 
 use super::select;
+use super::ssh::SshArgs;
 use crate::Failure;
-use crate::commands::run::login::{Route, Stopper};
-use crate::commands::run::targets::to_target;
-use crate::hosts::{host_of_each, is_host_name};
 use crate::output::{Output, sanitise};
 use peermon_access::api::WhoAmI;
-use peermon_api::{Connection, ConnectionExt, Error, GetNode, NodesQuery, Role};
+use peermon_api::{Connection, ConnectionExt, Error, NodesQuery, Role};
 use peermon_expr::nodeset;
 use peermon_jobs::api::{CancelJobs, JobEnding, JobOutcome, JobState, JobTotals, UpdateJob};
 use peermon_supervisor::client::{Cancellation, Notice, Order};
@@ -51,12 +49,8 @@ pub(super) struct Args {
     /// Node name, node set or group on which to look for the jobs' processes too, with ssh
     #[arg(long, short = 'w', value_name = "SET")]
     nodes: Option<String>,
-    /// Use addresses instead of names
-    #[arg(long, short = 'I')]
-    addresses: bool,
-    /// Extra argument for ssh, such as --ssh-option=-luser (repeatable)
-    #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
-    ssh_option: Vec<String>,
+    #[command(flatten)]
+    ssh: SshArgs,
     /// Print JSON Lines: id, was_waiting, cancelled (node names) and failed (the reason for each node)
     #[arg(long)]
     json: bool,
@@ -253,27 +247,7 @@ impl Canceller<'_> {
         name: &str,
         ids: &BTreeSet<String>,
     ) -> Result<BTreeMap<String, Cancellation>, Failure> {
-        let node = to_target(self.client.call(&GetNode::new(name))?);
-        let host = match host_of_each(
-            self.client,
-            std::slice::from_ref(&node),
-            self.args.addresses,
-        )
-        .remove(0)
-        {
-            // Only its daemon can prove its address. Another machine would learn no more than the IDs.
-            Err(_) if is_host_name(name) && !self.args.addresses => name.into(),
-            host => host?,
-        };
-        let route = Route {
-            host,
-            options: self.args.ssh_option.clone(),
-            is_shared: false,
-            executable: None,
-        };
-        let mut login = route
-            .log_in("cancel", &Stopper::default())
-            .map_err(|error| Failure::new(error.reason))?;
+        let mut login = self.args.ssh.log_in(self.client, name, "cancel")?;
         frame::write(
             &mut login.input,
             &Order::Cancel(ids.iter().cloned().collect()),
@@ -310,6 +284,7 @@ impl Canceller<'_> {
             name: launch.name.clone(),
             user: Some(launch.user.clone()),
             request: launch.request,
+            terms: launch.terms,
             submitted: Some(launch.submitted),
             seconds: peermon_runtime::now().since(launch.start).as_secs_f64(),
             nodes: launch.nodes.clone(),

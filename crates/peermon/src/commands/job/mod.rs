@@ -1,9 +1,11 @@
-//! `peermon job`: reports on one job, lists jobs, cancels them or waits for them.
+//! `peermon job`: reports on one job, lists jobs, prints their output, cancels them or waits for them.
 
 mod cancel;
 pub(super) mod list;
+mod logs;
 mod report;
 mod select;
+mod ssh;
 #[cfg(test)]
 mod tests;
 mod wait;
@@ -17,7 +19,7 @@ use peermon_api::ConnectionExt;
 use peermon_client::Client;
 use peermon_jobs::api::{GetJob, JobOrder, JobShare, JobState, ListJobs};
 
-/// Report on a job, or list, cancel or wait for jobs
+/// Report on a job, print its output, or list, cancel or wait for jobs
 ///
 /// Compares what a job of Slurm or of `peermon run` used on all its nodes with what it requested,
 /// and gives advice. Without an ID, it lists the jobs of the last day.
@@ -30,6 +32,7 @@ Examples:
   peermon job run-3fa9c01d --json | jq .advice
   peermon job list --user ada --state failed,lost --last 7d
   peermon job --unused --last 30d
+  peermon job logs -f run-3fa9c01d
   peermon job cancel run-3fa9c01d"
 )]
 pub(crate) struct Args {
@@ -88,6 +91,7 @@ Examples:
   peermon job list --state waiting
   peermon job list --user ada --state failed,lost --json | jq -r '.jobs[].name'")]
     List(ListArgs),
+    Logs(logs::Args),
     Cancel(cancel::Args),
     Wait(wait::Args),
 }
@@ -99,6 +103,7 @@ const DIFFERENCES_MAX: usize = 8;
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     let (id, args) = match (&args.action, &args.id) {
         (Some(Action::List(args)), _) => return run_list(args, client, output),
+        (Some(Action::Logs(args)), _) => return logs::run(args, client, output),
         (Some(Action::Cancel(args)), _) => return cancel::run(args, client, output),
         (Some(Action::Wait(args)), _) => return wait::run(args, client, output),
         (None, None) => return run_list(&args.list, client, output),

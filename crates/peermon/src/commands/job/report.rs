@@ -4,8 +4,8 @@ use crate::Failure;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, bytes, percent, sanitise, seconds};
 use peermon_expr::nodeset;
-use peermon_job_report::format_cpus;
-use peermon_jobs::api::{JobGpu, JobNode, JobPart, JobReport, JobState, WaitingJob};
+use peermon_job_report::{format_cpus, format_kwh};
+use peermon_jobs::api::{JobGpu, JobNode, JobPart, JobReport, JobState, Launch, WaitingJob};
 
 /// A job with more nodes shows only the busiest and the idlest, and those with a problem.
 const NODES_MAX: usize = 16;
@@ -20,7 +20,7 @@ pub(super) fn print(
     waiting: Option<&WaitingJob>,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    output.paragraph(&sanitise(&title(job)))?;
+    output.paragraph(&sanitise(&job.title()))?;
     output.paragraph(&sanitise(&job.advice))?;
     output.line("")?;
     for (label, text) in entries(job) {
@@ -58,29 +58,7 @@ pub(super) fn print(
     Ok(())
 }
 
-fn title(job: &JobReport) -> String {
-    let mut title = format!("Job {}", job.id);
-    if !job.name.is_empty() {
-        title += &format!(" ({})", job.name);
-    }
-    if !job.user.is_empty() {
-        title += &format!(" of {}", job.user);
-    }
-    let duration = seconds(job.seconds());
-    match job.state {
-        JobState::Waiting => format!("{title} has been waiting for {duration}."),
-        JobState::Cancelled => format!("{title} was cancelled after {duration}."),
-        JobState::Running => format!("{title} has been running for {duration}."),
-        JobState::Finished => format!("{title} finished after {duration}."),
-        JobState::Failed => format!("{title} failed after {duration}."),
-        JobState::Unknown => format!("{title} is in an unknown state."),
-        JobState::Lost if job.launch.is_some() => format!("{title} is lost."),
-        JobState::Lost => format!("{title} was last seen after {duration}."),
-    }
-}
-
 fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
-    let usage = &job.usage;
     let period = match job.state {
         state if state.is_active() => format!("since {}", format_time(job.start)),
         _ => format!("{} to {}", format_time(job.start), format_time(job.end)),
@@ -96,22 +74,11 @@ fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
         (count, failed) => format!("{}; {failed} of {count} failed", launch.nodes),
     });
     let waited = placed.map(|launch| launch.start.since(launch.submitted).as_secs_f64());
-    let cpus = usage.cpus.map(|used| {
-        let amount = against(used, usage.cpu_limit, format_cpus);
-        let time = seconds(usage.cpu_seconds.unwrap_or(0.0));
-        format!("{amount} on average; {time} of CPU time")
-    });
-    let memory = usage
-        .memory_peak
-        .map(|peak| format!("{} at the peak", against(peak, usage.memory_limit, bytes)));
-    let disk = usage
-        .read
-        .zip(usage.written)
-        .map(|(read, written)| format!("{} read, {} written", bytes(read), bytes(written)));
-    let count = |count: f64| format!("{count:.0}");
-    let gpus = usage.gpus.map(|gpus| match job.gpu_busy() {
-        Some(busy) => format!("{}, {} busy on average", count(gpus), percent(busy)),
-        None => count(gpus),
+    let limit = launch.and_then(|launch| launch.terms.time_limit);
+    let deadline = launch.and_then(Launch::deadline).map(format_time);
+    let limit = limit.map(|limit| match deadline {
+        Some(time) => format!("{}; it ends by {time}", seconds(limit.into())),
+        None => seconds(limit.into()),
     });
 
     let entries = [
@@ -120,15 +87,11 @@ fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
         ("Outcome", outcome.map(|outcome| sanitise(&outcome.text))),
         ("Nodes", nodes.map(|nodes| sanitise(&nodes))),
         ("Request", request.filter(|request| !request.is_empty())),
-        ("CPUs", cpus),
-        ("Memory", memory),
-        ("GPUs", gpus),
-        ("Disk", disk),
-        ("OOM kills", usage.oom_kills.map(count)),
-        ("Imbalance", job.imbalance.map(percent)),
+        ("Time limit", limit),
     ];
     let known = |(label, text): (_, Option<_>)| Some((label, text?));
-    entries.into_iter().filter_map(known).collect()
+    let entries = entries.into_iter().filter_map(known);
+    entries.chain(job.usage_entries()).collect()
 }
 
 /// Returns the entries that can have several lines: what stops the job, and its parts.
@@ -190,19 +153,6 @@ fn lists(job: &JobReport, waiting: Option<&WaitingJob>) -> Vec<(&'static str, Ve
                 .collect(),
         ),
     ]
-}
-
-/// Formats usage against its request: `1 of 32 (3.1 %)`.
-fn against(used: f64, limit: Option<f64>, format: fn(f64) -> String) -> String {
-    match limit.filter(|limit| *limit > 0.0) {
-        Some(limit) => format!(
-            "{} of {} ({})",
-            format(used),
-            format(limit),
-            percent(used / limit)
-        ),
-        None => format(used),
-    }
 }
 
 fn print_timeline(job: &JobReport, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -300,8 +250,11 @@ fn gpu_table(gpus: &[JobGpu]) -> Table {
         Column::text("NODE", 255).shrinks_to(8),
         Column::number("GPU", 250),
         Column::number("BUSY", 245),
+        Column::number("SM", 230),
+        Column::number("TENSOR", 180),
         Column::number("MEMORY MAX", 240),
         Column::number("OF", 235),
+        Column::number("kWh", 170),
         Column::text("SHARED", 150),
     ]);
     for gpu in gpus {
@@ -309,8 +262,11 @@ fn gpu_table(gpus: &[JobGpu]) -> Table {
             Cell::new(&gpu.node),
             Cell::new(gpu.index.to_string()),
             Cell::optional(gpu.busy, percent),
+            Cell::optional(gpu.sm_active, percent),
+            Cell::optional(gpu.tensor_active, percent),
             Cell::optional(gpu.memory_peak, bytes),
             Cell::optional(gpu.memory_total, bytes),
+            Cell::optional(gpu.energy, format_kwh),
             Cell::new(if gpu.shared { "yes" } else { "no" }),
         ]);
     }

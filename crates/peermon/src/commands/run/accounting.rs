@@ -57,8 +57,10 @@ impl Accounting {
                 request: JobRequest {
                     cpus: query.cpus.unwrap_or(0),
                     memory: query.mem.unwrap_or(0.0) as u64,
-                    gpus: query.gpu_count(),
+                    gpus: args.gpu_share.map_or(query.gpu_count(), |_| 0),
+                    gpu_share: args.gpu_share.unwrap_or(0.0) as u64,
                 },
+                terms: args.terms(),
                 submitted,
                 node_count: query.n as u32,
                 client: Some(ProcessId::current()),
@@ -182,6 +184,11 @@ impl Accounting {
         self.update.parts.push(part(&node.id, PartStep::Detach));
     }
 
+    /// Notes that the job must end on a node, because it has failed on another.
+    pub(super) fn abort(&mut self, node: &BestNode) {
+        self.update.parts.push(part(&node.id, PartStep::Abort));
+    }
+
     /// Notes that this process will not learn how the job ends on a node.
     pub(super) fn set_left(&mut self, node: &BestNode) {
         self.is_left = true;
@@ -193,7 +200,7 @@ impl Accounting {
     pub(super) fn end(&mut self, node: &BestNode, outcome: JobOutcome, setback: Option<Setback>) {
         self.update.failed += u32::from(outcome.state() != JobState::Finished);
         let worst = self.worst.as_ref();
-        if worst.is_none_or(|worst| outcome.state() > worst.state()) {
+        if worst.is_none_or(|worst| outcome.severity() > worst.severity()) {
             self.worst = Some(outcome.clone());
         }
         self.release(&node.id, outcome, setback);

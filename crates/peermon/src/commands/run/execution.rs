@@ -7,6 +7,7 @@ use super::guard::Guard;
 use super::login::{Route, Stopper};
 use super::plain::Plain;
 use super::printer::Printer;
+use super::ranks::Ranks;
 use super::session::{EVENT_QUEUE_CAPACITY, End, Event, Events, Obstacle};
 use super::supervised::Link;
 use super::targets::{Job, Placement, Target, cancelled, outcome_of};
@@ -72,6 +73,8 @@ struct Part {
     stage: Stage,
     link: Option<Link>,
     stopper: Stopper,
+    /// A TCP port that is free on its node.
+    port: Option<u16>,
 }
 
 impl Part {
@@ -102,6 +105,9 @@ pub(super) struct Execution<'a, 'b> {
     /// The names of the nodes that have been replaced.
     replaced: Vec<String>,
     has_released: bool,
+    /// Whether the parts of a coupled job have been told to start, so that its nodes cannot change any more.
+    is_bound: bool,
+    is_aborted: bool,
     must_wait: bool,
     interrupted: Option<Instant>,
     /// When the daemon may next be called, and when the grants are next renewed.
@@ -125,6 +131,8 @@ impl<'a, 'b> Execution<'a, 'b> {
             terminal: None,
             replaced: Vec::new(),
             has_released: false,
+            is_bound: false,
+            is_aborted: false,
             must_wait: false,
             interrupted: None,
             call_at: Instant::now(),
@@ -225,7 +233,11 @@ impl<'a, 'b> Execution<'a, 'b> {
         sender: &SyncSender<(usize, Event)>,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
-        let mut open = self.parts.iter().filter(|part| part.has_session()).count();
+        let counts = |part: &&Part| match self.is_coupled() {
+            true => matches!(part.stage, Stage::LoggingIn(_)),
+            false => part.has_session(),
+        };
+        let mut open = self.parts.iter().filter(counts).count();
         for index in 0..self.parts.len() {
             if let Stage::LoggingIn(since) = self.parts[index].stage
                 && since.elapsed() > LOGIN_TIMEOUT
@@ -235,7 +247,7 @@ impl<'a, 'b> Execution<'a, 'b> {
             }
             // A node that takes the place of another can fail at once too.
             while matches!(self.parts[index].stage, Stage::Queued)
-                && open < self.job.args.parallel
+                && open < self.job.args.sessions_max()
                 && !self.must_wait
             {
                 let events = Events {
@@ -273,7 +285,7 @@ impl<'a, 'b> Execution<'a, 'b> {
             }
             (None, Ok(host)) => host.clone(),
         };
-        let has_gpus = record.job().request.gpus > 0;
+        let has_gpus = args.query().gpu_count() > 0;
         let options = args.ssh_option.clone();
 
         let Some(mut spec) = self.job.spec.clone() else {
@@ -328,7 +340,11 @@ impl<'a, 'b> Execution<'a, 'b> {
     fn call_daemon(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
         let now = Instant::now();
         let ready = self.select(|part| matches!(part.stage, Stage::Ready(_)));
-        let is_logging_in = |part: &Part| matches!(part.stage, Stage::LoggingIn(_));
+        let is_logging_in = |part: &Part| match part.stage {
+            Stage::LoggingIn(_) => true,
+            Stage::Queued => self.is_coupled(),
+            _ => false,
+        };
         let awaits_others = self.job.args.uses_placement()
             && !self.has_released
             && self.parts.iter().any(is_logging_in);
@@ -393,6 +409,7 @@ impl<'a, 'b> Execution<'a, 'b> {
             Err(error) => return Err(error.into()),
         };
 
+        let ranks = self.ranks();
         let mut orders = Vec::new();
         for &index in ready {
             let target = &self.parts[index].target;
@@ -407,21 +424,39 @@ impl<'a, 'b> Execution<'a, 'b> {
                     // The others are asked about again, with this part's replacement.
                     return self.handle_obstacle(index, Obstacle::new(None, reason), output);
                 }
-                _ => orders.push((index, !is_silent)),
+                _ => orders.push((index, !is_silent, ranks.variables(&target.node))),
             }
         }
 
         self.announce(output)?;
-        for (index, needs_daemon) in orders {
+        self.is_bound = self.is_coupled();
+        for (index, needs_daemon, variables) in orders {
             let part = &mut self.parts[index];
             self.job.record.set_released(&part.target.node);
-            part.link
-                .iter()
-                .for_each(|link| link.send(Order::Go { needs_daemon }));
+            if let Some(link) = &part.link {
+                link.send(Order::Go {
+                    needs_daemon,
+                    variables,
+                });
+            }
             part.stage = Stage::Released { needs_daemon };
         }
         self.call_at = Instant::now() + REPORT_INTERVAL;
         Ok(())
+    }
+
+    fn is_coupled(&self) -> bool {
+        self.job.record.job().terms.coupled
+    }
+
+    /// A command for named nodes has no ranks, and a coupled job has them only where it starts.
+    fn ranks(&self) -> Ranks<'_> {
+        let is_member = |part: &&Part| {
+            let is_dropped = self.is_coupled() && matches!(part.stage, Stage::Ended(_));
+            self.job.args.uses_placement() && !is_dropped
+        };
+        let members = self.parts.iter().filter(is_member);
+        Ranks(members.map(|part| (&part.target.node, part.port)).collect())
     }
 
     fn announce(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -484,6 +519,7 @@ impl<'a, 'b> Execution<'a, 'b> {
                 .guard
                 .iter_mut()
                 .for_each(|guard| guard.watch(index, Some(pid))),
+            (Event::Port(port), _) => part.port = Some(port),
             (Event::Ready, _) => part.stage = Stage::Ready(Instant::now()),
             (Event::Started(file), _) => {
                 part.stage = Stage::Running;
@@ -554,7 +590,8 @@ impl<'a, 'b> Execution<'a, 'b> {
 
         if args.uses_placement() {
             self.printer.say_obstacle(&node, &obstacle, output)?;
-            if !(may_wait && is_alone) && self.replace(index, &obstacle, output) {
+            if !(self.is_bound || (may_wait && is_alone)) && self.replace(index, &obstacle, output)
+            {
                 return Ok(());
             }
         }
@@ -632,10 +669,36 @@ impl<'a, 'b> Execution<'a, 'b> {
             }
             End::Detached | End::Disconnected(_) => record.set_left(node),
         }
+        let has_failed = match &end {
+            End::Outcome(outcome) => outcome.ends_other_parts(),
+            End::NotStarted(_) => true,
+            // Its supervisor ends a part that is not detached.
+            End::Disconnected(_) => !self.job.args.detach,
+            End::Detached => false,
+        };
         let printed = self.printer.end(node, &end, output);
         part.close();
         part.stage = Stage::Ended(end);
+        if has_failed && self.is_bound && self.interrupted.is_none() {
+            self.abort();
+        }
         printed
+    }
+
+    /// Ends the parts that may be running, through their connections and through their daemons.
+    fn abort(&mut self) {
+        if std::mem::replace(&mut self.is_aborted, true) {
+            return;
+        }
+        for part in &self.parts {
+            if !matches!(
+                part.stage,
+                Stage::Ended(End::Outcome(_) | End::NotStarted(_))
+            ) {
+                part.link.iter().for_each(|link| link.send(Order::Abort));
+                self.job.record.abort(&part.target.node);
+            }
+        }
     }
 
     fn select(&self, keep: impl Fn(&Part) -> bool) -> Vec<usize> {
@@ -687,5 +750,6 @@ fn new_part(target: Target, host: Result<String, Error>) -> Part {
         stage: Stage::Queued,
         link: None,
         stopper: Stopper::default(),
+        port: None,
     }
 }

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | Take what the job needs from the shell | `surroundings`, `environment` |
 //! | Get its nodes, and wait for them | `targets`, `background` |
-//! | Start and follow it | `execution`, `accounting`, `printer`, `terminal` |
+//! | Start and follow it | `execution`, `ranks`, `accounting`, `printer`, `terminal` |
 //! | Talk to one node | `session`; `login`, `sharing`, `remote` and `supervised`; for `--no-job`, `plain` and `guard` |
 
 mod accounting;
@@ -15,6 +15,7 @@ mod guard;
 pub(super) mod login;
 mod plain;
 mod printer;
+mod ranks;
 mod remote;
 mod session;
 mod sharing;
@@ -24,13 +25,15 @@ pub(super) mod targets;
 mod terminal;
 
 use crate::Failure;
-use crate::output::Output;
+use crate::output::{Output, parse_bytes};
 use crate::selection::{CountArg, SelectionArgs, parse_count};
 use crate::signals;
 use accounting::Accounting;
 use clap::builder::TypedValueParser;
 use execution::{Conclusion, Execution};
-use peermon_api::{BestNode, BestQuery, Connection};
+use peermon_alerts::api::ListJobReceivers;
+use peermon_api::{BestNode, BestQuery, Connection, ConnectionExt};
+use peermon_jobs::api::JobTerms;
 use serde_json::json;
 use session::End;
 use std::ffi::OsString;
@@ -43,6 +46,12 @@ use targets::{Job, Placement};
 
 /// The length of a job's name, in characters.
 const NAME_CHARS_MAX: usize = 64;
+/// The default of `--parallel`.
+const SESSIONS_DEFAULT: usize = 32;
+/// The longest time limit, in seconds.
+const TIME_LIMIT_MAX: u32 = 366 * 86_400;
+/// No program fits in a smaller share of a GPU, so its size lacks a unit.
+const SHARE_BYTES_MIN: f64 = (1 << 20) as f64;
 
 /// Run a job on the best nodes over ssh
 ///
@@ -53,6 +62,8 @@ const NAME_CHARS_MAX: usize = 64;
 ///
 /// On one node, standard input, the terminal and the exit status pass through. On several, each
 /// output line is prefixed with the node name, and a failure gives a summary and the status 1.
+/// The parts of a job with -n end together if one fails. Each has the variables PEERMON_JOB_RANK,
+/// PEERMON_JOB_SIZE and PEERMON_JOB_NODES, and the first one's PEERMON_JOB_ADDRESS and PEERMON_JOB_PORT.
 ///
 /// Ctrl-C sends the job SIGINT. A second Ctrl-C, a lost connection and `peermon job cancel` end it
 /// with all its processes.
@@ -65,6 +76,7 @@ const NAME_CHARS_MAX: usize = 64;
 Examples:
   peermon run --gpus 2 -- python train.py
   peermon run --gpus 1 --wait --detach -- python train.py
+  peermon run --gpu-share 15G --time 2h --notify -d -- python train.py
   peermon run --name seed-1 --env SEED=1 -- python train.py
   peermon run -w 'gpu[01-04]' --gpus 1 -- bash
   peermon run -n 4 --mem 8G --chdir /data -- 'ls | wc -l'
@@ -76,8 +88,32 @@ pub(crate) struct Args {
     /// Run on fewer nodes than -n asks for, if no more are eligible
     #[arg(long, requires = "n", conflicts_with = "wait")]
     allow_fewer: bool,
+    /// Let the other parts of a job with -n go on if one fails
+    #[arg(long, requires = "n")]
+    keep_going: bool,
+    /// Run on one GPU together with other jobs that ask for this, with this much of its memory, such as 15G
+    #[arg(
+        long,
+        value_name = "SIZE",
+        value_parser = parse_share,
+        conflicts_with_all = ["gpu_mem", "no_job"],
+        help_heading = "Requirements"
+    )]
+    gpu_share: Option<f64>,
     #[command(flatten)]
     selection: SelectionArgs,
+    /// End the job after it has run for this long, such as 90m or 2d: with SIGTERM, and SIGKILL 10 s later.
+    /// The status is then 124
+    #[arg(
+        long,
+        value_name = "DURATION",
+        value_parser = crate::duration::whole_seconds(1..=TIME_LIMIT_MAX),
+        conflicts_with = "no_job"
+    )]
+    time: Option<u32>,
+    /// Send yourself the job's outcome and usage when it ends, through the receivers that are open to jobs
+    #[arg(long, conflicts_with = "no_job")]
+    notify: bool,
     /// Node name, node set or group. With -n, --wait, or a request such as --gpus or --mem, choose
     /// the best of them. Otherwise run on all of them, regardless of state
     #[arg(long, short = 'w', value_name = "SET", conflicts_with = "group")]
@@ -128,9 +164,10 @@ pub(crate) struct Args {
     /// Use addresses instead of names
     #[arg(long, short = 'I')]
     addresses: bool,
-    /// Maximum number of concurrent ssh sessions
-    #[arg(long, value_name = "N", default_value_t = 32, value_parser = parse_count)]
-    parallel: usize,
+    /// Maximum number of nodes that run the command at the same time. If that is fewer than -n, it implies --keep-going
+    /// [default: 32, or all parts of a job that ends together]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    parallel: Option<usize>,
     /// Extra argument for ssh, such as --ssh-option=-luser (repeatable)
     #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
     ssh_option: Vec<String>,
@@ -152,13 +189,14 @@ pub(crate) struct Args {
 
 /// Options that conflict with `--group`. Ignoring them silently would run the command on more nodes
 /// than intended.
-const PLACEMENT_OPTIONS: [&str; 8] = [
+const PLACEMENT_OPTIONS: [&str; 9] = [
     "n",
     "cpus",
     "mem",
     "gpus",
     "gpu_mem",
     "gpu_model",
+    "gpu_share",
     "order",
     "wait",
 ];
@@ -172,14 +210,38 @@ fn parse_name(text: &str) -> Result<String, String> {
     ))
 }
 
+fn parse_share(text: &str) -> Result<f64, String> {
+    match parse_bytes(text).map_err(|error| error.to_string())? {
+        ..SHARE_BYTES_MIN => Err("expected an amount of GPU memory, such as 15G or 500M".into()),
+        bytes => Ok(bytes.ceil()),
+    }
+}
+
 impl Args {
     /// Returns what the job needs of each node.
     fn query(&self) -> BestQuery {
         let mut query = self.selection.query(self.count.n);
+        query.gpu_share = self.gpu_share;
         if self.wait.is_some() {
             query.cpus = query.cpus.max(Some(1));
         }
         query
+    }
+
+    fn terms(&self) -> JobTerms {
+        let count = self.count.n.unwrap_or(1);
+        let is_together = self.parallel.is_none_or(|limit| limit >= count);
+        JobTerms {
+            time_limit: self.time,
+            coupled: count > 1 && is_together && !self.keep_going && !self.no_job,
+            detached: self.detach,
+            notify: self.notify,
+        }
+    }
+
+    /// Returns the limit of the open sessions. In a coupled job, it applies only to those that are logging in.
+    fn sessions_max(&self) -> usize {
+        self.parallel.unwrap_or(SESSIONS_DEFAULT)
     }
 
     /// Returns whether the best nodes are chosen, instead of all that were named.
@@ -189,6 +251,7 @@ impl Args {
             || query.mem.is_some()
             || query.gpus.is_some()
             || query.gpu_count() > 0
+            || self.gpu_share.is_some()
             || !query.order.is_empty()
             || self.count.n.is_some()
             || self.wait.is_some();
@@ -220,9 +283,20 @@ pub(crate) fn run(
             "a detached job keeps no connection, so it cannot forward a port; leave out --detach",
         ));
     }
+    if args.gpu_share.is_some() && args.query().gpu_count() != 1 {
+        return Err(Failure::new(
+            "a share is on one GPU of each node; leave out --gpus",
+        ));
+    }
 
     environment::hide_values(&args.env)?;
     let resumed = background::resume();
+    if args.notify && resumed.is_none() && api.call(&ListJobReceivers {})?.is_empty() {
+        return Err(Failure::new(
+            "no receiver takes messages about your jobs; leave out --notify, or ask an administrator to \
+             add one with `peermon alert receiver add --jobs`",
+        ));
+    }
     let spec = (!args.no_job)
         .then(|| surroundings::capture(args))
         .transpose()?;

@@ -12,6 +12,9 @@ use serde_json::json;
 use signal_hook::consts::SIGTERM;
 use std::io::Write;
 
+/// The exit status after a time limit, as that of `timeout`.
+const TIMED_OUT: i32 = 124;
+
 /// How one job is shown.
 pub(super) struct Printer {
     /// `None` for `--no-job`.
@@ -91,10 +94,11 @@ impl Printer {
         file: &str,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
-        self.remark(
-            &format!("The output is in {file} on {}.", node.name),
-            output,
-        )
+        let text = format!("The output is in {file} on {}", node.name);
+        match self.id.as_ref().filter(|_| self.is_single) {
+            Some(id) => self.remark(&format!("{text}; see `peermon job logs -f {id}`."), output),
+            None => self.remark(&(text + "."), output),
+        }
     }
 
     pub(super) fn say_interrupted(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -192,7 +196,10 @@ pub(super) fn conclude_single(
         // ssh has printed its own message.
         End::Disconnected(_) if args.no_job => return SSH_ERROR,
         End::Outcome(outcome) => (
-            128 + SIGTERM,
+            match outcome.kind {
+                JobEnding::TimedOut => TIMED_OUT,
+                _ => 128 + SIGTERM,
+            },
             format!("job {id} has ended: {}", outcome.text),
         ),
         End::Disconnected(reason) => (

@@ -42,6 +42,8 @@ impl Streams {
 pub(super) enum Event {
     /// An ssh without a supervisor has this process ID.
     Spawned(i32),
+    /// This TCP port is free on the node.
+    Port(u16),
     /// The supervisor waits for the order to start.
     Ready,
     /// The command has started. A detached one writes to this file.

@@ -109,6 +109,7 @@ impl Conversation {
 
         loop {
             match frame::read(output).ok()? {
+                Notice::Port(port) => self.events.send(Event::Port(port)),
                 Notice::Ready => self.events.send(Event::Ready),
                 Notice::Refused(refusal) => return Some(refused(refusal)),
                 Notice::Started { output: Some(file) } => {
@@ -133,7 +134,7 @@ impl Conversation {
                 }
                 Notice::Consumed(count) => drop(consumed.send(count)),
                 Notice::Ended(outcome) => return Some(End::Outcome(outcome)),
-                Notice::Heartbeat | Notice::Cancelled(_) => {}
+                Notice::Heartbeat | Notice::Cancelled(_) | Notice::Shown(_) => {}
             }
         }
     }

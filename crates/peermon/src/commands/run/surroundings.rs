@@ -27,6 +27,7 @@ pub(super) fn capture(args: &Args) -> Result<Spec, Failure> {
         } else {
             Vec::new()
         },
+        time_limit: args.terms().limit(),
         ..Spec::default()
     })
 }

@@ -272,6 +272,7 @@ impl<'a> Placement<'a> {
             id: job.id.clone(),
             name: job.name.clone(),
             query: self.query.clone(),
+            terms: job.terms,
             wait: self.waits,
             submitted: job.submitted,
             hold: hold.min(SubmitJob::HOLD_MAX).as_secs_f64(),

@@ -4,10 +4,11 @@ use super::Gpu;
 use crate::collect::workloads::WorkloadExchange;
 use crate::collect::{ProcessPrivacy, Setup};
 use crate::limits::GPU_PROCESSES_MAX;
+use crate::metrics::{push_labelled, push_labelled_opt};
 use crate::privacy::Privacy;
 use crate::process_info::{ProcessInfo, find_workload};
 use crate::user_names::UserNames;
-use peermon_api::gpus::HOLDER;
+use peermon_api::gpus::{HOLDER, HOLDER_BUSY, HOLDER_MEMORY};
 use peermon_host::Root;
 use peermon_host::file::read_trimmed;
 use peermon_model::{GpuUsage, Instant, LabelValues, Sample, Workload};
@@ -21,8 +22,16 @@ pub(super) struct Holders {
     users: UserNames,
     workloads: WorkloadExchange,
     usage: Option<Arc<[GpuUsage]>>,
-    /// The number of compute processes, by the labels of [`HOLDER`].
-    counts: BTreeMap<LabelValues, u32>,
+    /// By the labels of [`HOLDER`].
+    totals: BTreeMap<LabelValues, Totals>,
+}
+
+/// The sums over the compute processes of one holder.
+#[derive(Clone, Default)]
+struct Totals {
+    count: u64,
+    memory: Option<u64>,
+    busy: Option<f64>,
 }
 
 impl Holders {
@@ -33,14 +42,14 @@ impl Holders {
             users: UserNames::new(&setup.root),
             workloads: setup.workloads.clone(),
             usage: None,
-            counts: BTreeMap::new(),
+            totals: BTreeMap::new(),
         }
     }
 
     pub(super) fn update(&mut self, now: Instant, gpus: &[&Gpu]) {
         let privacy = self.privacy.level(now);
         self.users.refresh(now);
-        self.counts.clear();
+        self.totals.clear();
 
         let mut usage = Vec::new();
         for (index, gpu) in (0..).zip(gpus) {
@@ -60,7 +69,14 @@ impl Holders {
                 // A hidden process still holds its GPU.
                 if process.is_compute {
                     let labels = self.labels(&described);
-                    *self.counts.entry(labels).or_default() += 1;
+                    let totals = self.totals.entry(labels).or_default();
+                    totals.count += 1;
+                    if let Some(bytes) = process.memory {
+                        *totals.memory.get_or_insert_default() += bytes;
+                    }
+                    if let Some(busy) = process.busy {
+                        totals.busy = Some((totals.busy.unwrap_or(0.0) + busy).min(1.0));
+                    }
                 }
                 usage.push(described);
             }
@@ -79,7 +95,7 @@ impl Holders {
     /// Appends the holders. Jobs of `peermon run` hold the GPUs that they name, even without a
     /// process on them, and whether or not the daemon still knows their claims.
     pub(super) fn push_samples(&self, gpus: &[&Gpu], out: &mut Vec<Sample>) {
-        let mut counts = self.counts.clone();
+        let mut holders = self.totals.clone();
         let index = self.workloads.index();
         // The list of jobs can be several seconds old.
         let is_running = |pid: &&u32| self.root.path(&format!("proc/{pid}")).exists();
@@ -91,13 +107,15 @@ impl Holders {
             for (number, gpu) in (0..).zip(gpus) {
                 if job.gpus.contains(&gpu.identity.visible_as) {
                     let labels = holder_labels(number, Some(workload), workload.user.as_deref());
-                    counts.entry(labels).or_default();
+                    holders.entry(labels).or_default();
                 }
             }
         }
 
-        for (labels, count) in counts {
-            out.push(Sample::labelled(&HOLDER, labels, f64::from(count)));
+        for (labels, totals) in holders {
+            push_labelled(out, &HOLDER, &labels, totals.count);
+            push_labelled_opt(out, &HOLDER_MEMORY, &labels, totals.memory);
+            push_labelled_opt(out, &HOLDER_BUSY, &labels, totals.busy);
         }
     }
 

@@ -70,6 +70,7 @@ impl Agent {
             Some(GpuProcess {
                 pid: directory.file_name()?.to_str()?.parse().ok()?,
                 memory: Some(memory.parse::<u64>().ok().filter(|bytes| *bytes > 0)?),
+                busy: None,
                 is_compute: true,
             })
         };

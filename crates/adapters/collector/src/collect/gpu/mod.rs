@@ -2,6 +2,7 @@
 //!
 //! Drivers can block for seconds, so they are queried on a separate thread.
 
+mod activity;
 mod amd;
 mod health;
 mod holders;
@@ -16,6 +17,7 @@ use super::{Collector, Round, Setup};
 use crate::executor::{Outcome, TimeoutExecutor, Timeouts};
 use crate::limits::{COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_READING_TTL, GPU_TIMEOUT};
 use crate::metrics::{push, push_labelled, push_labelled_opt, push_opt, vital};
+use activity::Activity;
 use holders::Holders;
 use inventory::Inventory;
 use peermon_api::gpus::{self as series, GpuState};
@@ -49,6 +51,10 @@ pub(crate) static METRICS: &[&Metric] = &[
     ALL_MEMORY,
     &series::INFO,
     &series::BUSY,
+    &series::SM_ACTIVE,
+    &series::TENSOR_ACTIVE,
+    &series::MEMORY_ACTIVE,
+    &series::EXCLUSIVE,
     &series::MEMORY_USED,
     &series::MEMORY_TOTAL,
     &series::SHARES_HOST_MEMORY,
@@ -58,10 +64,14 @@ pub(crate) static METRICS: &[&Metric] = &[
     PROCESSES,
     &series::UNUSABLE,
     &series::HOLDER,
-    // The node adds these three to the round, because they depend on claims.
+    &series::HOLDER_MEMORY,
+    &series::HOLDER_BUSY,
+    // The node adds these five to the round, because they depend on claims.
     &series::HELD_IDLE,
     &series::USER_HELD,
     &series::USER_HELD_IDLE,
+    &series::USER_POWER,
+    &series::USER_SM_ACTIVE,
     health::ECC_ERRORS,
     health::PCIE_WIDTH,
     health::SLOWDOWN,
@@ -75,6 +85,9 @@ struct Gpu {
     /// Why it cannot be used, or has no readings.
     problem: Option<Problem>,
     busy: Option<f64>,
+    activity: Activity,
+    /// Whether it allows only one process.
+    is_exclusive: bool,
     memory_used: Option<u64>,
     memory_total: Option<u64>,
     /// Whether the two values above are the host's, because it has no memory of its own.
@@ -160,6 +173,8 @@ enum Problem {
 struct GpuProcess {
     pid: u32,
     memory: Option<u64>,
+    /// The fraction of the time in which the GPU worked for it.
+    busy: Option<f64>,
     /// False for a process that only draws, such as a display server.
     is_compute: bool,
 }
@@ -500,6 +515,12 @@ fn push_device(index: u32, gpu: &Gpu, fault: Option<String>, out: &mut Vec<Sampl
 
     let labels = [index].into();
     push_labelled_opt(out, &series::BUSY, &labels, gpu.busy);
+    push_labelled_opt(out, &series::SM_ACTIVE, &labels, gpu.activity.sm);
+    push_labelled_opt(out, &series::TENSOR_ACTIVE, &labels, gpu.activity.tensor);
+    push_labelled_opt(out, &series::MEMORY_ACTIVE, &labels, gpu.activity.memory);
+    if gpu.is_exclusive {
+        push_labelled(out, &series::EXCLUSIVE, &labels, true);
+    }
     push_labelled_opt(out, &series::MEMORY_USED, &labels, gpu.memory_used);
     push_labelled_opt(out, &series::MEMORY_TOTAL, &labels, gpu.memory_total);
     push_labelled_opt(out, &series::TEMPERATURE, &labels, gpu.celsius);
@@ -562,6 +583,7 @@ mod tests {
             let process = GpuProcess {
                 pid: std::process::id(),
                 memory: Some(3 << 30),
+                busy: None,
                 is_compute: true,
             };
             let first = Gpu {

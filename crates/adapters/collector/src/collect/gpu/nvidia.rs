@@ -1,6 +1,7 @@
 //! NVIDIA GPUs, read through NVML. The library is loaded only if a driver is present.
 
-use super::nvml_status::Fabric;
+use super::activity::{self, Library, Samples};
+use super::nvml_status::{self, Fabric};
 use super::pci::{self, Vendor};
 use super::readings::{self, Recovery};
 use super::{Driver, Gpu, GpuProcess, Identity, Problem};
@@ -35,7 +36,7 @@ const VENDOR: Vendor = Vendor {
 
 pub(super) struct Nvidia {
     root: Root,
-    nvml: Option<Nvml>,
+    nvml: Option<Library>,
     readings_with_loss: u32,
     lacks_access: bool,
     /// The GPUs on the bus that NVML did not list at the last scan.
@@ -105,7 +106,7 @@ impl Driver for Nvidia {
     }
 
     fn read(&mut self) -> Result<Vec<Gpu>, String> {
-        let library = match &self.nvml {
+        let library = match &mut self.nvml {
             Some(l) => l,
             None => {
                 let opened = Nvml::builder().lib_path(OsStr::new(LIBRARY)).init();
@@ -119,14 +120,16 @@ impl Driver for Nvidia {
                     ) => {
                         return Ok(Vec::new());
                     }
-                    opened => self
-                        .nvml
-                        .insert(opened.map_err(|e| format!("{LIBRARY}: {e}"))?),
+                    opened => {
+                        let nvml = opened.map_err(|e| format!("{LIBRARY}: {e}"))?;
+                        self.nvml.insert(Library::from(nvml))
+                    }
                 }
             }
         };
 
-        let mut result = read_all(library, &self.root);
+        let mut result =
+            library.with_dependent_mut(|nvml, samples| read_all(nvml, samples, &self.root));
         if let Ok(gpus) = &mut result {
             self.add_unlisted(gpus);
         }
@@ -157,7 +160,11 @@ fn is_hidden(root: &Root, gpu: &Gpu) -> bool {
     field("GPU Excluded:") == Some("Yes") || field("Device Minor:").is_some_and(is_denied)
 }
 
-fn read_all(library: &Nvml, root: &Root) -> Result<Vec<Gpu>, NvmlError> {
+fn read_all<'a>(
+    library: &'a Nvml,
+    samples: &mut Samples<'a>,
+    root: &Root,
+) -> Result<Vec<Gpu>, NvmlError> {
     let count = match library.device_count() {
         Err(NvmlError::GpuLost) => 0,
         count => count?,
@@ -173,7 +180,13 @@ fn read_all(library: &Nvml, root: &Root) -> Result<Vec<Gpu>, NvmlError> {
         };
         // A GPU that has fallen off the bus must not hide the others.
         match library.device_by_index(index) {
-            Ok(device) => read_gpu(root, &device, identify(&device, identity)),
+            Ok(device) => {
+                let mut gpu = read_gpu(root, &device, identify(&device, identity));
+                let mut processes = gpu.processes.iter().flatten();
+                let is_used = gpu.busy > Some(0.0) || processes.any(|found| found.is_compute);
+                gpu.activity = samples.read(&device, index as usize, is_used);
+                gpu
+            }
             // Many drivers report a GPU that has fallen off the bus as an unknown error.
             Err(NvmlError::Unknown) => unreadable(identity, &NvmlError::GpuLost),
             Err(error) => unreadable(identity, &error),
@@ -238,7 +251,7 @@ fn is_failure(error: &NvmlError) -> bool {
 
 /// Reads one physical GPU. Older models, and GPUs with MIG, support only some of the queries.
 fn read_gpu(root: &Root, device: &Device<'_>, identity: Identity) -> Gpu {
-    let memory = device.memory_info();
+    let memory = read_memory(device);
     let utilisation = device.utilization_rates();
     let celsius = device.temperature(TemperatureSensor::Gpu);
     let milliwatts = device.power_usage();
@@ -255,13 +268,15 @@ fn read_gpu(root: &Root, device: &Device<'_>, identity: Identity) -> Gpu {
         return unreadable(identity, error);
     }
 
+    let mode = device.compute_mode();
     let mut gpu = Gpu {
         identity,
         busy: utilisation
             .ok()
             .map(|u| (f64::from(u.gpu) / 100.0).min(1.0)),
-        memory_used: memory.as_ref().ok().map(|m| m.used),
-        memory_total: memory.as_ref().ok().map(|m| m.total),
+        is_exclusive: matches!(mode, Ok(ComputeMode::ExclusiveProcess)),
+        memory_used: memory.as_ref().ok().map(|(used, _)| *used),
+        memory_total: memory.as_ref().ok().map(|(_, total)| *total),
         celsius: celsius.ok().map(f64::from),
         watts: milliwatts
             .ok()
@@ -279,7 +294,8 @@ fn read_gpu(root: &Root, device: &Device<'_>, identity: Identity) -> Gpu {
         .health
         .lanes
         .map(|lanes| lanes.along_path(root, address));
-    gpu.problem = obstacle(device, &gpu).map(|text| Problem::Unknown(text.into()));
+    activity::read_processes(device, gpu.processes.as_deref_mut().unwrap_or_default());
+    gpu.problem = obstacle(mode.ok(), &gpu).map(|text| Problem::Unknown(text.into()));
 
     if device.mig_mode().is_ok_and(|mode| mode.current != 0) {
         read_instances(device, &mut gpu);
@@ -289,12 +305,21 @@ fn read_gpu(root: &Root, device: &Device<'_>, identity: Identity) -> Gpu {
     gpu
 }
 
+/// Returns the bytes in use, and all bytes.
+fn read_memory(device: &Device<'_>) -> Result<(u64, u64), NvmlError> {
+    match device.memory_info() {
+        // Drivers before 510 have only the first version of the call.
+        Err(error @ NvmlError::FailedToLoadSymbol(_)) => nvml_status::memory(device).ok_or(error),
+        result => result.map(|memory| (memory.used, memory.total)),
+    }
+}
+
 /// Returns why CUDA cannot use a GPU that may well be sound.
-fn obstacle(device: &Device<'_>, gpu: &Gpu) -> Option<&'static str> {
+fn obstacle(mode: Option<ComputeMode>, gpu: &Gpu) -> Option<&'static str> {
     if gpu.health.fabric == Some(Fabric::Waiting) {
         return Some("it is waiting for the NVLink fabric manager");
     }
-    let is_prohibited = matches!(device.compute_mode(), Ok(ComputeMode::Prohibited));
+    let is_prohibited = mode == Some(ComputeMode::Prohibited);
     is_prohibited.then_some("its compute mode is Prohibited")
 }
 
@@ -352,6 +377,7 @@ fn convert_process(process: &ProcessInfo, is_compute: bool) -> GpuProcess {
     GpuProcess {
         pid: process.pid,
         memory,
+        busy: None,
         is_compute,
     }
 }
@@ -364,6 +390,11 @@ mod tests {
 
     /// Reads GPUs from the stand-in for NVML, which takes one line for each.
     fn read(lines: &str) -> Vec<Gpu> {
+        read_with(&[], lines)
+    }
+
+    /// Compiles it with these flags, and returns its second reading.
+    fn read_with(flags: &[&str], lines: &str) -> Vec<Gpu> {
         let machine = Machine::new();
         machine.write("state", lines);
         machine.write("proc/meminfo", "MemTotal: 8 kB\nMemAvailable: 6 kB\n");
@@ -371,11 +402,46 @@ mod tests {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../testdata/nvml/nvml.c");
         let state = format!("-DSTATE_FILE={:?}", machine.root.path("state"));
         let mut compiler = Command::new("cc");
+        compiler.args(flags);
         compiler.args(["-shared", "-fPIC", &state, source, "-o"]);
         assert!(compiler.arg(&library).status().expect("cc").success());
 
         let nvml = Nvml::builder().lib_path(library.as_os_str()).init();
-        read_all(&nvml.expect("loaded"), &machine.root).expect("no error")
+        let nvml = nvml.expect("loaded");
+        let mut samples = Samples::default();
+        read_all(&nvml, &mut samples, &machine.root).expect("no error");
+        read_all(&nvml, &mut samples, &machine.root).expect("no error")
+    }
+
+    #[test]
+    fn activity_is_read_of_gpus_in_use_and_of_each_process() {
+        let gpus = read(
+            "busy=100 sm=1 tensor=0 dram=25\nsm=50\nbusy=90\n\
+             busy=80 mode=3 process=7:100:60 process=8:200:0\n",
+        );
+        let spinning = activity::Activity {
+            sm: Some(0.01),
+            tensor: Some(0.0),
+            memory: Some(0.25),
+        };
+        assert_eq!(gpus[0].activity, spinning);
+        assert_eq!([gpus[1].activity.sm, gpus[2].activity.sm], [None, None]);
+
+        let processes = gpus[3].processes.iter().flatten();
+        let processes = Vec::from_iter(processes.map(|p| (p.pid, p.memory, p.busy)));
+        let expected = [
+            (7, Some(100 << 20), Some(0.6)),
+            (8, Some(200 << 20), Some(0.0)),
+        ];
+        assert_eq!(processes, expected);
+        assert!(gpus[3].is_exclusive && !gpus[0].is_exclusive);
+    }
+
+    #[test]
+    fn old_driver_reports_memory_and_system_reboot_is_a_reboot() {
+        let gpus = read_with(&["-DOLD_DRIVER"], "used=1024 recovery=7\n");
+        assert_eq!(gpus[0].memory_used, Some(1 << 30));
+        assert_eq!(gpus[0].health.recovery, Some(Recovery::Reboot));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The calls of NVML that `nvml-wrapper` loads but does not wrap. The structures are those of `nvml.h`.
+//! The calls of NVML that `nvml-wrapper` loads but does not wrap, or not safely for every driver. The structures are those of `nvml.h`.
 
 use nvml_wrapper::Device;
 
@@ -52,15 +52,39 @@ struct SramStatus {
     is_threshold_exceeded: u32,
 }
 
-/// Calls the function `$name` for a device with a pointer to `$out`. Returns whether it succeeded.
+/// `nvmlMemory_t`
+#[derive(Default)]
+#[repr(C)]
+struct Memory {
+    total: u64,
+    free: u64,
+    used: u64,
+}
+
+/// `nvmlFieldValue_t`
+#[derive(Clone, Default)]
+#[repr(C, align(8))]
+struct FieldValue {
+    id: u32,
+    scope: u32,
+    time: i64,
+    latency: i64,
+    kind: u32,
+    status: u32,
+    /// A union of the types that `kind` names.
+    value: [u8; 8],
+}
+
+/// Calls the function `$name` for a device with a pointer to `$out`, after `$count` if that is given. Returns whether it
+/// succeeded.
 macro_rules! call {
-    ($device:expr, $name:ident, $out:expr) => {
+    ($device:expr, $name:ident, $out:expr $(, $count:expr)?) => {
         $device.nvml().lib().$name.as_ref().is_ok_and(|function| {
             let out = std::ptr::from_mut($out).cast();
             // SAFETY: The handle is valid while the device is. `out` has the layout that the function
             // writes, which for a versioned structure is the one that its first field names.
             #[allow(unsafe_code)]
-            let result = unsafe { function($device.handle(), out) };
+            let result = unsafe { function($device.handle(), $($count,)? out) };
             result == SUCCESS
         })
     };
@@ -97,6 +121,33 @@ pub(super) fn has_sram_failed(device: &Device<'_>) -> Option<bool> {
     is_known.then_some(status.is_threshold_exceeded != 0)
 }
 
+/// Returns the bytes in use and all bytes, as the first version of the call reports them.
+pub(super) fn memory(device: &Device<'_>) -> Option<(u64, u64)> {
+    let mut memory = Memory::default();
+    let is_known = call!(device, nvmlDeviceGetMemoryInfo, &mut memory);
+    is_known.then_some((memory.used, memory.total))
+}
+
+/// Returns the unsigned fields with these IDs.
+pub(super) fn fields<const N: usize>(device: &Device<'_>, ids: [u32; N]) -> [Option<u64>; N] {
+    // Driver 595.91.07 writes one entry more than it is asked for.
+    let mut fields = vec![FieldValue::default(); N + 1];
+    for (field, id) in fields.iter_mut().zip(ids) {
+        field.id = id;
+    }
+    let count = N as i32;
+    let is_known = call!(device, nvmlDeviceGetFieldValues, &mut fields[..], count);
+    std::array::from_fn(|index| {
+        let field = Some(&fields[index]).filter(|field| is_known && field.status == SUCCESS)?;
+        // `nvmlValueType_t`
+        match field.kind {
+            1 => Some(u32::from_ne_bytes(*field.value.first_chunk()?).into()),
+            2 | 3 => Some(u64::from_ne_bytes(field.value)),
+            _ => None,
+        }
+    })
+}
+
 /// `NVML_STRUCT_VERSION`
 fn version<T>(number: u32) -> u32 {
     size_of::<T>() as u32 | number << 24
@@ -129,7 +180,8 @@ mod tests {
             size_of::<FabricInfoV2>(),
             size_of::<RepairStatus>(),
             size_of::<SramStatus>(),
+            size_of::<FieldValue>(),
         ];
-        assert_eq!(sizes, [36, 12, 104]);
+        assert_eq!(sizes, [36, 12, 104, 40]);
     }
 }

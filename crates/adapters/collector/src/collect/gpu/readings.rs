@@ -5,8 +5,6 @@ use super::pci::Lanes;
 use nvml_wrapper::Device;
 use nvml_wrapper::bitmasks::device::ThrottleReasons;
 use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError};
-use nvml_wrapper::enums::device::SampleValue;
-use nvml_wrapper::structs::device::FieldId;
 use nvml_wrapper::sys_exports::field_id::{
     NVML_FI_DEV_DRAIN_AND_RESET_STATUS, NVML_FI_DEV_GET_GPU_RECOVERY_ACTION,
     NVML_FI_DEV_REMAPPED_FAILURE, NVML_FI_DEV_REMAPPED_PENDING, NVML_FI_DEV_RESET_STATUS,
@@ -63,12 +61,12 @@ pub(super) fn read_nvidia(device: &Device<'_>) -> Readings {
         action,
         reset,
         drain,
-    ] = read_fields(device);
+    ] = nvml_status::fields(device, FIELDS);
     let is_set = |field: Option<u64>| field.map(|value| value != 0);
     // `nvmlDeviceGpuRecoveryAction_t`. The actions that drain the GPU end with a reset too.
     let recovery = action.or(reset.max(drain)).map(|action| match action {
         0 => Recovery::Nothing,
-        2 => Recovery::Reboot,
+        2 | 7 => Recovery::Reboot,
         _ => Recovery::Reset,
     });
     let hardware_slowdown = ThrottleReasons::HW_SLOWDOWN
@@ -96,19 +94,6 @@ pub(super) fn read_nvidia(device: &Device<'_>) -> Readings {
         recovery,
         fabric: nvml_status::fabric(device),
     }
-}
-
-/// Returns the values of [`FIELDS`].
-fn read_fields(device: &Device<'_>) -> [Option<u64>; FIELDS.len()] {
-    let fields = device.field_values_for(&FIELDS.map(FieldId));
-    let fields = fields.unwrap_or_default();
-    std::array::from_fn(
-        |index| match fields.get(index)?.as_ref().ok()?.value.as_ref().ok()? {
-            SampleValue::U32(value) => Some(u64::from(*value)),
-            SampleValue::U64(value) => Some(*value),
-            SampleValue::I64(_) | SampleValue::F64(_) => None,
-        },
-    )
 }
 
 fn read_nvlinks(device: &Device<'_>) -> Option<Nvlinks> {

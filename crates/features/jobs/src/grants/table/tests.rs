@@ -2,6 +2,7 @@ use super::*;
 use peermon_api::BestQuery;
 use peermon_api::gpus::GpuState;
 use proptest::prelude::*;
+use std::collections::BTreeSet;
 
 const BOOT: &str = "first";
 const CPUS: u32 = 4;
@@ -14,6 +15,8 @@ struct Node {
     saved: BTreeMap<String, String>,
     /// The last stored record of each job.
     records: BTreeMap<String, Launch>,
+    /// The IDs of the jobs whose other parts were told to end.
+    aborts: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +32,8 @@ enum Step {
     Leave(u8),
     GiveUp(u8),
     Cancel(u8),
+    /// The job has failed on another node.
+    Abort(u8),
     /// Time passes, and each probe has this result.
     Wait(u64, Sighting),
     Restart,
@@ -50,7 +55,9 @@ fn ticket(job: u8) -> Ticket {
 }
 
 fn launch(job: u8) -> Launch {
-    to_launch(&ticket(job), Timestamp(0))
+    let mut launch = to_launch(&ticket(job), Timestamp(0));
+    launch.terms.coupled = true;
+    launch
 }
 
 fn report(job: u8) -> Report {
@@ -68,6 +75,7 @@ impl Node {
             seconds: 0,
             saved: BTreeMap::new(),
             records: BTreeMap::new(),
+            aborts: Vec::new(),
         };
         node.restart(BOOT);
         node
@@ -131,6 +139,7 @@ impl Node {
             Leave(job) => word(table.release(&at, &key(&launch(job)), JobOutcome::moved())),
             GiveUp(job) => word(table.release(&at, &key(&launch(job)), JobOutcome::cancelled())),
             Cancel(job) => table.cancel(&ticket(job).id, Some("ada")).to_string(),
+            Abort(job) => table.abort(&key(&launch(job))).to_string(),
             Wait(seconds, sighting) => {
                 self.seconds += seconds;
                 let at = self.at();
@@ -156,6 +165,7 @@ impl Node {
                     self.saved
                         .insert(part.key(), serde_json::to_string(&part).expect("JSON"));
                 }
+                Effect::Abort(launch) => self.aborts.push(launch.id),
                 Effect::Forget(key) => drop(self.saved.remove(&key)),
                 Effect::Record(launch) => drop(self.records.insert(launch.id.clone(), *launch)),
             }
@@ -174,7 +184,11 @@ fn check(steps: &[Step], answer: &str, state: &str, gpus: usize) {
     let stored = node.records.get(&ticket(1).id);
     let stored = stored.map_or("none", |launch| launch.state.name());
     assert_eq!(
-        (&*last, stored, node.table.granted_gpus().count()),
+        (
+            &*last,
+            stored,
+            node.table.jobs().iter().flat_map(|job| &job.gpus).count()
+        ),
         (answer, state, gpus)
     );
 }
@@ -302,6 +316,25 @@ fn only_the_job_s_own_supervisor_and_user_count() {
     assert!(!node.table.cancel(&ticket(1).id, Some("bob")));
 }
 
+#[test]
+fn failure_ends_the_other_parts_also_across_restarts() {
+    check(&[Ask(1), Abort(1), Restart, Run(1)], "abort", "running", 1);
+    check(&[Abort(1), Ask(1), Run(1)], "abort", "running", 1);
+
+    let aborts = |steps: &[Step]| {
+        let mut node = Node::new();
+        for step in [Offer(1), Take(1)].iter().chain(steps) {
+            node.take(*step);
+        }
+        node.aborts.len()
+    };
+    assert_eq!(aborts(&[Ask(1), Exit(1, 0), Restart]), 0);
+    assert_eq!(aborts(&[Leave(1), Restart]), 0);
+    assert_eq!(aborts(&[Ask(1), Exit(1, 3)]), 1);
+    assert_eq!(aborts(&[Ask(1), Exit(1, 3), Restart]), 2);
+    assert_eq!(aborts(&[Ask(1), Reboot]), 1);
+}
+
 fn step() -> impl Strategy<Value = Step> {
     let steps = |job| {
         let seen = [Wait(5, Sighting::Running), Wait(LONG, Sighting::Running)];
@@ -317,7 +350,7 @@ fn step() -> impl Strategy<Value = Step> {
             &own[..],
             &own[..3],
             &seen,
-            &[GiveUp(job), Cancel(job), Restart],
+            &[GiveUp(job), Cancel(job), Abort(job), Restart],
         ]
         .concat()
     };
@@ -325,6 +358,25 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
+    #[test]
+    fn no_gpu_is_granted_more_memory_than_it_has(sizes in prop::collection::vec(prop::option::of(1..=1_u64 << 30), 0..12)) {
+        let mut node = Node::new();
+        let at = node.at();
+        for (job, size) in (0..).zip(sizes) {
+            let mut ticket = ticket(job);
+            ticket.query.cpus = None;
+            ticket.query.gpu_share = size.map(|bytes| bytes as f64);
+            let granted = node.table.offer(&at, &ticket, &Node::gpus());
+            prop_assert!(job > 1 || granted.is_ok());
+        }
+        let jobs = node.table.jobs();
+        prop_assert!(!holdings::has_conflict(&jobs));
+        for gpu in Node::gpus() {
+            let granted: u64 = holdings::on(&jobs, &gpu.to_assigned()).map(|job| job.gpu_share).sum();
+            prop_assert!(Some(granted) <= gpu.mem_total);
+        }
+    }
+
     #[test]
     fn running_jobs_keep_their_own_gpus_and_no_grant_leaks(steps in prop::collection::vec(step(), 0..200)) {
         let mut node = Node::new();
@@ -351,7 +403,7 @@ proptest! {
                 (Withdraw(job), "true") => prop_assert!(!running.contains_key(&job) && !ended.contains(&job)),
                 _ => {}
             }
-            prop_assert!(node.table.has_distinct_gpus());
+            prop_assert!(!holdings::has_conflict(&node.table.jobs()));
             for (job, gpus) in &running {
                 prop_assert!(gpus.as_ref().is_some_and(|gpus| gpus.len() == 1));
                 prop_assert_eq!(&gpus_of(&node, *job), gpus);
