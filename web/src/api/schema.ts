@@ -36,6 +36,7 @@ export interface Responses {
       };
       unreachable: string[];
     };
+    "alerts/job-receivers": string[];
     "alerts/matchers": {
       match: string[];
       warnings: string[];
@@ -53,6 +54,7 @@ export interface Responses {
         [k: string]: unknown;
       };
       imported?: boolean;
+      jobs?: boolean;
       kind:
         | "webhook"
         | "smtp"
@@ -1511,9 +1513,11 @@ export interface ProcessFiles {
 }
 export interface GpuStatus {
   busy?: number | null;
+  free_by?: number | null;
   holders: GpuHolder[];
   idle_seconds?: number | null;
   index: number;
+  is_exclusive?: boolean;
   mem_total?: number | null;
   mem_used?: number | null;
   model?: string | null;
@@ -1521,6 +1525,8 @@ export interface GpuStatus {
   pci?: string | null;
   power?: number | null;
   reason?: string | null;
+  shares?: GpuShare[];
+  sm_active?: number | null;
   state: "free" | "busy" | "held" | "unavailable" | "faulty" | "lost" | "unknown";
   temperature?: number | null;
   uuid?: string | null;
@@ -1528,6 +1534,7 @@ export interface GpuStatus {
   visible_as: string;
 }
 export interface GpuHolder {
+  memory?: number | null;
   through: "process" | "claim" | "scheduler";
   user?: string | null;
   workload?: Workload | null;
@@ -1537,6 +1544,12 @@ export interface Workload {
   kind: "job" | "vm" | "container" | "service" | "user";
   name?: string | null;
   user?: string | null;
+}
+export interface GpuShare {
+  granted: number;
+  job: string;
+  used?: number | null;
+  user: string;
 }
 export interface HealthResponse {
   inbound: Reachability;
@@ -1648,8 +1661,10 @@ export interface HistoryGap {
   until: number;
 }
 export interface GpuUserTotals {
+  energy?: number | null;
   held_seconds: number;
   idle_seconds: number;
+  sm_active?: number | null;
   user: string;
 }
 export interface NodeUtilisation {
@@ -1704,11 +1719,13 @@ export interface JobLaunch {
   start?: number;
   state?: "finished" | "failed" | "lost" | "cancelled" | "unknown" | "waiting" | "running";
   submitted?: number;
+  terms?: JobTerms;
   user?: string;
 }
 export interface JobOutcome {
   exit_status?: number | null;
-  kind?: "exited" | "cancelled" | "not_started" | "moved" | "lost" | "unknown";
+  kind?:
+    "exited" | "cancelled" | "timed_out" | "aborted" | "not_started" | "moved" | "lost" | "unknown";
   signal?: number | null;
   text?: string;
 }
@@ -1720,12 +1737,19 @@ export interface JobPart {
 }
 export interface JobRequest {
   cpus?: number;
+  gpu_share?: number;
   gpus?: number;
   memory?: number;
 }
 export interface JobSetback {
   node?: string;
   reason?: string;
+}
+export interface JobTerms {
+  coupled?: boolean;
+  detached?: boolean;
+  notify?: boolean;
+  time_limit?: number | null;
 }
 export interface JobShare {
   held: JobRequest;
@@ -1752,11 +1776,15 @@ export interface JobUsage {
 }
 export interface JobGpu {
   busy?: number | null;
+  energy?: number | null;
   index: number;
+  memory_active?: number | null;
   memory_peak?: number | null;
   memory_total?: number | null;
   node: string;
   shared: boolean;
+  sm_active?: number | null;
+  tensor_active?: number | null;
 }
 export interface JobTimeline {
   cpus: (number | null)[];
@@ -1769,6 +1797,7 @@ export interface OtherJob {
 }
 export interface WaitingJob {
   detail: string;
+  free_by?: number | null;
   id: string;
   is_blocked?: boolean;
   name: string;

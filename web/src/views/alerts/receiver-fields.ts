@@ -17,6 +17,7 @@ export interface ReceiverFields {
   nodes: string;
   link: string;
   record_only: boolean;
+  jobs: boolean;
 }
 
 /** Returns the fields of a receiver, or those of a new one. */
@@ -34,6 +35,7 @@ export function receiverFields(receiver: Receiver | undefined): ReceiverFields {
     nodes: receiver?.nodes ?? "",
     link: receiver?.link ?? "",
     record_only: receiver?.record_only ?? false,
+    jobs: receiver?.jobs ?? false,
   };
 }
 

@@ -6,7 +6,7 @@ import { FormError, type Outcome, useForm } from "./form";
 import { type ReceiverFields, receiverFields, receiverRequest } from "./receiver-fields";
 
 type Kind = Receiver["kind"];
-type TextField = Exclude<keyof ReceiverFields, "kind" | "severity" | "record_only">;
+type TextField = Exclude<keyof ReceiverFields, "kind" | "severity" | "record_only" | "jobs">;
 
 /** The name of each kind, and an example of its target. */
 const KINDS: Record<Kind, [string, string]> = {
@@ -143,6 +143,16 @@ export function ReceiverForm(props: { receiver?: Receiver; onClose: (outcome?: O
           />
           Only record messages, and send none
         </label>
+        {(fields.jobs || (kind !== "heartbeat" && kind !== "pagerduty")) && (
+          <label class="alert-switch">
+            <input
+              type="checkbox"
+              checked={fields.jobs}
+              onChange={(event) => edit({ jobs: event.currentTarget.checked })}
+            />
+            Send users' messages about ended jobs
+          </label>
+        )}
       </div>
     </form>
   );

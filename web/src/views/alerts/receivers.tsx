@@ -85,6 +85,7 @@ function Row(props: { receiver: Receiver; all: Receiver[]; report: (outcome?: Ou
     routing?.severity !== "info" && `${routing?.severity} or worse`,
     routing?.match?.join(", "),
     routing?.routed_as && `gets the routes to ${routing.routed_as}`,
+    receiver.jobs && "open to jobs",
     receiver.record_only && "messages are only recorded",
     owner && `sent by ${[owner, ...standbys].join(", or else ")}`,
     receiver.home && `its address is local to ${receiver.home}`,

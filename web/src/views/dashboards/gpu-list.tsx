@@ -17,10 +17,12 @@ const COLUMNS = [
   wideOnly("Model"),
   "State",
   numeric("Busy"),
+  secondary("Multiprocessors"),
   secondary("Memory"),
   secondary("Temperature"),
   "User",
   "Workload",
+  secondary("Free by"),
 ];
 const POLL_INTERVAL_MS = 5_000;
 const PAGE_NODES = 50;
@@ -122,7 +124,7 @@ function NodeRow({ name, gpus }: { name: string; gpus: Gpu[] }) {
       </div>
       <GpuCells gpus={gpus} />
       {[...reasons].map(([reason, gpu]) => (
-        <p key={reason} class={hasFailed(gpu) ? "severe" : "dim"}>
+        <p key={reason} class={hasFailed(gpu) ? "severe" : gpu.shares?.length ? "warn" : "dim"}>
           {reason}
         </p>
       ))}
@@ -137,16 +139,19 @@ function cells(gpu: Gpu) {
     gpu.model ?? u.DASH,
     gpu.state,
     u.optional(gpu.busy, u.percent),
+    u.optional(gpu.sm_active, u.percent),
     memoryOf(gpu),
     <span class={troubleClass(troubleAt(gpu.temperature, THRESHOLDS.temperature))}>
       {u.optional(gpu.temperature, u.celsius)}
     </span>,
     usersOf(gpu) || u.DASH,
-    <Workloads holders={gpu.holders} />,
+    <Workloads holders={gpu.holders} shares={gpu.shares} />,
+    u.optional(gpu.free_by, u.localTime),
   ];
 }
 
-function Workloads({ holders }: { holders: Gpu["holders"] }) {
+function Workloads({ holders, shares }: Pick<Gpu, "holders" | "shares">) {
+  const shareOf = (id: string) => shares?.find(({ job }) => job === id)?.granted;
   const workloads = holders.flatMap((holder) => holder.workload ?? []);
   const distinct = [...new Map(workloads.map((w) => [`${w.kind} ${w.id}`, w])).values()];
   if (distinct.length === 0) return <>{holders[0]?.through ?? u.DASH}</>;
@@ -156,7 +161,10 @@ function Workloads({ holders }: { holders: Gpu["holders"] }) {
         <>
           {index > 0 && ", "}
           {kind === "job" ? (
-            <a href={jobUrl(id)}>job {id}</a>
+            <>
+              <a href={jobUrl(id)}>job {id}</a>
+              {shareOf(id) ? ` (${u.bytes(shareOf(id)!)})` : ""}
+            </>
           ) : (
             `${kind} ${name ?? id.slice(0, 12)}`
           )}

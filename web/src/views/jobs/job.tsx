@@ -100,6 +100,8 @@ function facts(job: Job): Record<string, ComponentChildren> {
     [isUnplaced ? "Submitted" : "Start"]: u.localTime(job.start),
     Waited: isUnplaced ? formatTime(job) : waited >= 1 ? u.seconds(waited) : null,
     Time: isUnplaced ? null : formatTime(job),
+    "Time limit": launch?.terms?.time_limit ? u.seconds(launch.terms.time_limit) : null,
+    "Room at the latest": waiting?.free_by ? u.localTime(waiting.free_by) : null,
     "Mean CPUs":
       job.cpus == null ? null : <Usage used={job.cpus} limit={job.cpu_limit} format={formatCpus} />,
     "Peak memory":
@@ -174,6 +176,7 @@ function OutputFiles({ job }: { job: Job }) {
           {files.slice(FILES_MAX)}
         </details>
       )}
+      <Command text={`peermon job logs -f ${shellQuote(job.id)}`} description="that prints it" />
     </section>
   );
 }

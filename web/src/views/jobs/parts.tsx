@@ -24,8 +24,13 @@ export const JOB_STATES = Object.keys(STATE_CLASSES);
 export const isActive = (state: JobState) => ["waiting", "running", "unknown"].includes(state);
 
 /** Formats a request as `peermon job` does: `1 GPU, 4 CPUs, 8.0 GiB`, or nothing. */
-export const formatRequest = ({ gpus, cpus, memory }: JobRequest = {}) =>
-  [gpus && u.count(gpus, "GPU"), cpus && u.count(cpus, "CPU"), memory && u.bytes(memory)]
+export const formatRequest = ({ gpus, gpu_share, cpus, memory }: JobRequest = {}) =>
+  [
+    gpus && u.count(gpus, "GPU"),
+    gpu_share && `${u.bytes(gpu_share)} GPU share`,
+    cpus && u.count(cpus, "CPU"),
+    memory && u.bytes(memory),
+  ]
     .filter(Boolean)
     .join(", ");
 

@@ -87,7 +87,30 @@ export function Nodes({ job }: { job: Job }) {
   );
 }
 
+const JOULES_PER_KWH = 3.6e6;
+
+type Gpu = NonNullable<Job["gpu_usage"]>[number];
+/** What only some drivers report. */
+const ACTIVITY = [
+  ["sm_active", "Multiprocessors"],
+  ["tensor_active", "Tensor cores"],
+  ["memory_active", "Bandwidth"],
+] as const;
+
 export function Gpus({ job }: { job: Job }) {
+  const gpus = job.gpu_usage ?? [];
+  const share = job.launch?.request?.gpu_share;
+  const activity = ACTIVITY.filter(([field]) => gpus.some((gpu) => gpu[field] != null));
+  const cells = (gpu: Gpu) => [
+    <>
+      <a href={nodeUrl(gpu.node)}>{gpu.node}</a> GPU {gpu.index}
+    </>,
+    u.optional(gpu.busy, u.percent),
+    ...activity.map(([field]) => u.optional(gpu[field], u.percent)),
+    <Usage used={gpu.memory_peak} limit={share || gpu.memory_total} format={u.bytes} />,
+    u.optional(gpu.energy, (joules) => `${(joules / JOULES_PER_KWH).toFixed(3)} kWh`),
+    gpu.shared ? "yes" : "no",
+  ];
   return (
     <section class="panel" aria-label="GPUs">
       <h2>GPUs</h2>
@@ -95,17 +118,12 @@ export function Gpus({ job }: { job: Job }) {
         columns={[
           wrapped("GPU"),
           numeric("Mean utilisation"),
+          ...activity.map(([, title]) => secondary(title)),
           "Peak memory",
+          secondary("Energy"),
           wideOnly("Shared with others"),
         ]}
-        rows={job.gpu_usage?.map((gpu) => [
-          <>
-            <a href={nodeUrl(gpu.node)}>{gpu.node}</a> GPU {gpu.index}
-          </>,
-          u.optional(gpu.busy, u.percent),
-          <Usage used={gpu.memory_peak} limit={gpu.memory_total} format={u.bytes} />,
-          gpu.shared ? "yes" : "no",
-        ])}
+        rows={gpus.map(cells)}
       />
     </section>
   );
