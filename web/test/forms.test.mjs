@@ -88,6 +88,7 @@ const anyReceiver = (pick) => ({
   from: pick(null, "a@example.org"),
   options: pick(undefined, { chat_id: "<hidden>" }),
   record_only: pick(false, true),
+  jobs: pick(false, true),
   imported: pick(false, true),
   nodes: pick(null, "n[1-2]"),
   link: pick(null, "https://head"),

@@ -60,10 +60,7 @@ pub(crate) fn fitting_without_jobs(
     now: Instant,
     taken: &Claims,
 ) -> Result<Vec<NodeId>, Error> {
-    let filter = filter(snapshot, query, &[])?;
-    let emptied = PlacementView::new(snapshot, now).without_jobs();
-    let fitting = emptied.rank(&to_placement(query, usize::MAX, false), &filter, 0);
-
+    let fitting = rank_without_jobs(snapshot, query, now)?;
     let view = PlacementView::new(snapshot, now).with_claims(taken);
     let request = Resources {
         cpus: query.cpus.unwrap_or(0).into(),
@@ -74,6 +71,27 @@ pub(crate) fn fitting_without_jobs(
     let mut nodes = Vec::from_iter(nodes.map(|n| (view.shortage(n, request), n.record.id)));
     nodes.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
     Ok(nodes.into_iter().map(|(_, id)| id).collect())
+}
+
+/// Returns the nodes that will not meet `query` even when their jobs have ended, with the reasons that then remain.
+pub(crate) fn left_out_without_jobs(
+    snapshot: &Snapshot,
+    query: &BestQuery,
+    now: Instant,
+) -> Result<Vec<ExcludedNode>, Error> {
+    let excluded = rank_without_jobs(snapshot, query, now)?.excluded;
+    let describe = |(index, reason): &(usize, _)| excluded_node(snapshot, *index, reason);
+    Ok(excluded.iter().map(describe).collect())
+}
+
+fn rank_without_jobs(
+    snapshot: &Snapshot,
+    query: &BestQuery,
+    now: Instant,
+) -> Result<placement::Ranking, Error> {
+    let filter = filter(snapshot, query, &[])?;
+    let emptied = PlacementView::new(snapshot, now).without_jobs();
+    Ok(emptied.rank(&to_placement(query, usize::MAX, false), &filter, 0))
 }
 
 pub(crate) fn filter(

@@ -129,6 +129,15 @@ impl Default for SelectionArgs {
     }
 }
 
+pub(crate) fn parse_gpu_share(text: &str) -> Result<f64, String> {
+    /// No program fits in a smaller share, so such a size lacks its unit.
+    const BYTES_MIN: f64 = (1 << 20) as f64;
+    match parse_bytes(text).map_err(|error| error.to_string())? {
+        ..BYTES_MIN => Err("expected an amount of GPU memory, such as 15G or 500M".into()),
+        bytes => Ok(bytes.ceil()),
+    }
+}
+
 impl SelectionArgs {
     /// Builds a query for `n` nodes, or by default for one.
     pub(crate) fn query(&self, n: Option<usize>) -> BestQuery {

@@ -60,7 +60,7 @@ pub use output::{combined_output, contains, squeeze, stdout};
 pub use port::{PORT, free_address};
 pub use process::Process;
 pub use prometheus::{Listen, ReferenceServer};
-pub use python::python_environment;
+pub use python::{conda_environment, python_environment};
 pub use rustix::process::Signal;
 pub use skip::{find_program, require_program, skip};
 pub use wait::{

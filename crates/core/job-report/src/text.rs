@@ -17,7 +17,13 @@ impl JobReport {
         if !self.user.is_empty() {
             title += &format!(" of {}", self.user);
         }
-        let duration = seconds(self.seconds());
+        // The samples of a job end up to an interval before the job does.
+        let ended = self
+            .launch
+            .as_ref()
+            .filter(|launch| launch.outcome.is_some());
+        let exact = ended.map(|launch| launch.end.since(launch.start).as_secs_f64());
+        let duration = seconds(exact.unwrap_or(self.seconds()));
         match self.state {
             JobState::Waiting => format!("{title} has been waiting for {duration}."),
             JobState::Cancelled => format!("{title} was cancelled after {duration}."),

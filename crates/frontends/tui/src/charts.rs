@@ -73,6 +73,7 @@ pub(crate) const TABS: [Tab; 7] = [
         label: "gpu",
         metrics: &[
             ("peermon_gpu_device_busy_ratio", "busy"),
+            ("peermon_gpu_sm_active_ratio", "multiprocessors"),
             ("peermon_gpu_device_mem_used_bytes", "memory"),
         ],
     },

@@ -1,6 +1,6 @@
 //! Says what keeps a job from starting, apart from other jobs.
 
-use super::{Pass, Ticket, rank};
+use super::Ticket;
 use crate::{best, gpus};
 use peermon_api::{BestQuery, Error, ExcludedNode};
 use peermon_expr::{Expression, NodeSchema};
@@ -34,8 +34,9 @@ pub fn obstacles(table: &Snapshot, ticket: &Ticket, now: Instant) -> Result<Obst
     let unusable = super::ids(&ticket.unusable(table));
     fitting.retain(|node| !unusable.contains(node));
 
-    let mut nodes = rank(table, ticket, now, &claims, &[], Pass::Explained)?.left_out;
-    nodes.retain(|node| node.id.parse().is_ok_and(|id| !fitting.contains(&id)));
+    let mut nodes = best::left_out_without_jobs(table, &ticket.query, now)?;
+    nodes.retain(|node| node.id.parse().is_ok_and(|id| !unusable.contains(&id)));
+    nodes.extend(ticket.unusable(table));
 
     // A node that is down or drained matters only if it could take the job otherwise.
     let filter = lasting_filter(table, &ticket.query)?;

@@ -199,6 +199,21 @@ fn job_keeps_no_node_on_which_it_will_not_fit() {
 }
 
 #[test]
+fn obstacle_is_what_remains_when_the_jobs_have_ended() {
+    let mut used = TestNode {
+        busy: 3.0,
+        ..TestNode::default()
+    };
+    used.start(&job("a1", 1, 2));
+    let found = obstacles(&table(&[used]), &job("b2", 8, 1), NOW).expect("a valid query");
+    let reason = &found.nodes[0].reason;
+    assert!(
+        found.is_blocked && reason.contains("CPU") && !reason.contains("GPU"),
+        "{reason}"
+    );
+}
+
+#[test]
 fn job_for_one_node_does_not_hold_up_its_user_s_others() {
     let nodes = [node(&[job("a1", 8, 0)]), node(&[])];
     let mut pinned = job("b2", 1, 0);

@@ -2,7 +2,9 @@ use crate::Failure;
 use crate::claiming::{choose_request, parse_claim_seconds};
 use crate::hosts::connect_hosts;
 use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, sanitise, wrap};
-use crate::selection::{CountArg, SelectionArgs, no_eligible_nodes, warn_if_busy, warn_if_too_few};
+use crate::selection::{
+    CountArg, SelectionArgs, no_eligible_nodes, parse_gpu_share, warn_if_busy, warn_if_too_few,
+};
 use owo_colors::Style;
 use peermon_api::{BestNode, BestQuery, BestResponse, Connection, ConnectionExt, RankBy};
 use std::io::Write;
@@ -35,6 +37,15 @@ pub(crate) struct Args {
     count: CountArg,
     #[command(flatten)]
     choice: SelectionArgs,
+    /// Room for a job with this much memory on a shared GPU, as in `peermon run`
+    #[arg(
+        long,
+        value_name = "SIZE",
+        value_parser = parse_gpu_share,
+        conflicts_with_all = ["gpus", "gpu_mem", "claim"],
+        help_heading = "Requirements"
+    )]
+    gpu_share: Option<f64>,
     /// Reserve the requested --cpus, --mem and --gpus (or one CPU) for this long while the job
     /// starts [default: 60s]
     #[arg(
@@ -75,6 +86,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let query = BestQuery {
         explain: args.explain,
+        gpu_share: args.gpu_share,
         ..args.choice.query(args.count.n)
     };
     let ranking = if query.order.is_empty() {

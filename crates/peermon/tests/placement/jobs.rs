@@ -8,7 +8,7 @@ use peermon_jobs::api::{JobState, JobTotals, ListJobs};
 use peermon_testbed::{Cluster, find_program, wait_for};
 use std::fs;
 
-const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/sweeps.md");
+const GUIDES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides");
 /// Fails outside the virtual environment, and the first time for seed 2.
 const TRAIN: &str = "import os, sys
 assert sys.prefix.endswith('/venv'), sys.prefix
@@ -67,9 +67,9 @@ pub(super) fn await_room(cluster: &Cluster, cpus: u32, nodes: usize) -> Result<(
     .map(drop)
 }
 
-/// Returns the guide's code blocks in `language`.
-fn blocks(language: &str) -> Result<Vec<String>> {
-    let guide = fs::read_to_string(GUIDE)?;
+/// Returns a guide's code blocks in `language`.
+pub(super) fn blocks(guide: &str, language: &str) -> Result<Vec<String>> {
+    let guide = fs::read_to_string(format!("{GUIDES}/{guide}.md"))?;
     let start = format!("```{language}\n");
     let blocks = guide.split(&start).skip(1);
     let code = blocks.filter_map(|rest| Some(rest.split_once("```")?.0.to_string()));
@@ -83,7 +83,10 @@ fn guide_to_sweeps_works_with_each_login_shell() {
     with_cluster(&programs, |env, _| {
         shell(env, "/usr/bin/python3 -m venv --without-pip venv")?;
         fs::write(env.path("work/train.py"), TRAIN)?;
-        fs::write(env.path("work/Snakefile"), blocks("python")?.concat())?;
+        fs::write(
+            env.path("work/Snakefile"),
+            blocks("sweeps", "python")?.concat(),
+        )?;
         // The nodes' start-up files must not undo the environment.
         fs::create_dir_all(env.path("home/.config/fish"))?;
         fs::write(env.path("home/.tcshrc"), "setenv PATH /usr/bin:/bin\n")?;
@@ -93,7 +96,7 @@ fn guide_to_sweeps_works_with_each_login_shell() {
         for login_shell in ["sh", "tcsh", "fish"] {
             env.set_login(&find_program(login_shell)?, &env.path("home"))?;
             shell(env, "rm -f result-* failed")?;
-            for block in blocks("sh")? {
+            for block in blocks("sweeps", "sh")? {
                 shell(env, &format!(". venv/bin/activate\n{block}"))?;
             }
             let results = shell(env, "ls result-* failed")?;

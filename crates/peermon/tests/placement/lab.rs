@@ -10,7 +10,7 @@ use peermon_testbed::wait_for;
 use std::fs;
 
 /// Waits until the output of a script contains each of `texts`.
-fn await_output(env: &SshEnv, script: &str, texts: &[&str]) -> Result<()> {
+pub(super) fn await_output(env: &SshEnv, script: &str, texts: &[&str]) -> Result<()> {
     wait_for(script, TIMEOUT, || {
         let output = shell(env, script).map_err(|error| error.to_string())?;
         texts.iter().all(|text| output.contains(text)).ok_or(output)
@@ -162,6 +162,7 @@ fn jobs_share_a_gpu_by_their_memory_and_have_their_own_usage() {
         };
         let ids = ["a", "b"].map(|name| submit(name, "--gpu-share 15GiB"));
         await_output(env, "cat order | wc -l", &["2"])?;
+        await_output(env, "peermon best --gpu-share 50GiB", &["node-1"])?;
         ensure!(submit("whole", "--gpus 1").is_err());
         ensure!(submit("large", "--gpu-share 51GiB").is_err());
 

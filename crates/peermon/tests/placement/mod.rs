@@ -7,13 +7,15 @@ mod job_faults;
 mod job_sweep;
 mod jobs;
 mod lab;
+mod multi_node;
 mod ssh_env;
 mod surroundings;
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{BestNode, BestQuery, ConnectionExt, ListClaims};
 use peermon_testbed::{
-    Cluster, DaemonSpec, Family, find_program, report, require_program, skip, wait_for, within,
+    Cluster, DaemonSpec, Family, Testbed, find_program, report, require_program, skip, wait_for,
+    within,
 };
 use ssh_env::{BINARY, OpenSsh, SshEnv};
 use std::collections::BTreeSet;
@@ -55,7 +57,7 @@ fn with_openssh(
     }
 
     let setup = || {
-        let mut cluster = Cluster::without_daemons(BINARY, 3, Family::Both)?;
+        let mut cluster = Cluster::on(BINARY, Testbed::shared(3, Family::Both)?)?;
         for i in 0..3 {
             let mut spec = cluster.spec(i);
             if i == 2 {

@@ -79,6 +79,7 @@ export const COMPUTE: Panel[] = [
     forks: rate("node_forks_total"),
   }),
   by("gpu", "Each GPU", "peermon_gpu_device_busy_ratio", RATIO),
+  by("gpu", "GPU multiprocessors with work", "peermon_gpu_sm_active_ratio", RATIO),
   by("gpu", "GPU memory", "peermon_gpu_device_mem_used_bytes"),
   by("gpu", "GPU power", "peermon_gpu_power_watts"),
   by("pool", "Memory pools of peermon", "peermon_memory_pool_used_bytes", { stacked: true }),

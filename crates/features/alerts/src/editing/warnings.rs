@@ -52,6 +52,7 @@ pub(crate) async fn of_request(cx: &Context, request: &ApplyAlerts) -> Vec<Strin
             }
         } else if receiver.kind != ReceiverKind::Heartbeat {
             let reason = why_nothing_matches(cx, &rules, &receiver.routing);
+            let reason = reason.filter(|_| !receiver.jobs);
             warnings.extend(
                 reason.map(|reason| format!("receiver {name} would get no alerts: {reason}")),
             );

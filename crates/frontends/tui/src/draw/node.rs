@@ -472,9 +472,19 @@ fn describe_gpu(gpu: &GpuStatus) -> String {
         .idle_seconds
         .map(|seconds| format!("idle for {}", units::seconds(seconds)));
     let state = Some(gpu.state.name().to_string());
+    let active = gpu
+        .sm_active
+        .map(|ratio| format!("SM {}", units::percent(ratio)));
+    let shared = gpu
+        .shares
+        .iter()
+        .map(|share| share.granted as f64)
+        .reduce(|a, b| a + b);
     let parts = [
         state,
         idle,
+        active,
+        shared.map(|bytes| format!("{} in shares", units::bytes(bytes))),
         gpu.users(),
         gpu.workloads(),
         gpu.reason.clone(),

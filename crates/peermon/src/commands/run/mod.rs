@@ -25,8 +25,8 @@ pub(super) mod targets;
 mod terminal;
 
 use crate::Failure;
-use crate::output::{Output, parse_bytes};
-use crate::selection::{CountArg, SelectionArgs, parse_count};
+use crate::output::Output;
+use crate::selection::{CountArg, SelectionArgs, parse_count, parse_gpu_share};
 use crate::signals;
 use accounting::Accounting;
 use clap::builder::TypedValueParser;
@@ -50,8 +50,6 @@ const NAME_CHARS_MAX: usize = 64;
 const SESSIONS_DEFAULT: usize = 32;
 /// The longest time limit, in seconds.
 const TIME_LIMIT_MAX: u32 = 366 * 86_400;
-/// No program fits in a smaller share of a GPU, so its size lacks a unit.
-const SHARE_BYTES_MIN: f64 = (1 << 20) as f64;
 
 /// Run a job on the best nodes over ssh
 ///
@@ -95,7 +93,7 @@ pub(crate) struct Args {
     #[arg(
         long,
         value_name = "SIZE",
-        value_parser = parse_share,
+        value_parser = parse_gpu_share,
         conflicts_with_all = ["gpu_mem", "no_job"],
         help_heading = "Requirements"
     )]
@@ -208,13 +206,6 @@ fn parse_name(text: &str) -> Result<String, String> {
     Err(format!(
         "expected 1 to {NAME_CHARS_MAX} printable characters"
     ))
-}
-
-fn parse_share(text: &str) -> Result<f64, String> {
-    match parse_bytes(text).map_err(|error| error.to_string())? {
-        ..SHARE_BYTES_MIN => Err("expected an amount of GPU memory, such as 15G or 500M".into()),
-        bytes => Ok(bytes.ceil()),
-    }
 }
 
 impl Args {
