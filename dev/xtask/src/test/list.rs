@@ -35,6 +35,16 @@ impl Test {
         is_included && !excluded.iter().any(|word| text.contains(&word[1..]))
     }
 
+    /// Returns whether the test runs in virtual time, so that its result does not depend on the load.
+    pub(super) fn is_simulation(&self) -> bool {
+        self.package == "peermon-cluster" || self.reason.contains("slow simulation")
+    }
+
+    /// Returns whether the test may have to wait for the machine's one testbed.
+    pub(super) fn needs_testbed(&self) -> bool {
+        self.reason.contains("network namespaces")
+    }
+
     fn apply_ignore_message(&mut self, message: &str) -> Result<()> {
         let (tier, reason) = message
             .split_once(": ")

@@ -35,11 +35,21 @@ pub(crate) fn run(tier: &str, filters: &[String]) -> Result<()> {
     let selected = tests
         .iter()
         .filter(|test| test.tier == tier && test.matches(filters));
-    let (alone, concurrent): (Vec<&Test>, _) = selected.partition(|test| test.runs_alone);
+    let (alone, others): (Vec<&Test>, Vec<_>) = selected.partition(|test| test.runs_alone);
+    let (simulations, others): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|test| test.is_simulation());
+    let (networked, others): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|test| test.needs_testbed());
 
     let start = Instant::now();
-    let mut results = run::all(&concurrent, jobs()?);
-    results.extend(run::all(&alone, 1));
+    let (jobs, cpus) = (jobs()?, std::thread::available_parallelism()?.get());
+    let results = std::thread::scope(|scope| {
+        let simulated = scope.spawn(|| run::all(&[&simulations], cpus.min(jobs)));
+        let mut results = run::all(&[&networked, &others], jobs);
+        results.extend(run::all(&[&alone], 1));
+        results.extend(simulated.join().expect("running a test does not panic"));
+        results
+    });
     println!("\nThe tests ran for {} s.", start.elapsed().as_secs());
 
     let is_ci = std::env::var_os("CI").is_some_and(|value| value == "true");

@@ -24,15 +24,20 @@ pub(super) enum Outcome {
 }
 
 /// Runs `jobs` tests at a time, and prints the result of each as it ends.
-pub(super) fn all<'a>(tests: &[&'a Test], jobs: usize) -> Vec<(&'a Test, Outcome)> {
-    let next = AtomicUsize::new(0);
+///
+/// The jobs are divided among the `queues`. A job whose queue is empty takes from the next.
+pub(super) fn all<'a>(queues: &[&[&'a Test]], jobs: usize) -> Vec<(&'a Test, Outcome)> {
+    let queues = Vec::from_iter(queues.iter().map(|tests| (tests, AtomicUsize::new(0))));
     let (sender, results) = mpsc::channel();
     std::thread::scope(|scope| {
-        for _ in 0..jobs {
-            scope.spawn(|| {
-                while let Some(&test) = tests.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let outcome = run_and_print(test);
-                    sender.send((test, outcome)).expect("the receiver exists");
+        for job in 0..jobs {
+            let (sender, order) = (&sender, queues.iter().cycle().skip(job).take(queues.len()));
+            scope.spawn(move || {
+                for (tests, next) in order {
+                    while let Some(&test) = tests.get(next.fetch_add(1, Ordering::Relaxed)) {
+                        let outcome = run_and_print(test);
+                        sender.send((test, outcome)).expect("the receiver exists");
+                    }
                 }
             });
         }
@@ -88,8 +93,11 @@ fn command(test: &Test, log: File) -> Result<Command> {
     if matches!(test.tier, Tier::Release(_)) {
         return Ok(Command::new(&test.binary));
     }
-    let mut command = Command::new("timeout");
+    // Simulations take the CPU time that the other tests leave while they wait.
+    let niceness = if test.is_simulation() { "-n10" } else { "-n0" };
+    let mut command = Command::new("nice");
     command
+        .args([niceness, "timeout"])
         .args(["--foreground", "--verbose", "--signal=KILL", TIME_LIMIT])
         .arg(&test.binary)
         .stdout(log.try_clone()?)
