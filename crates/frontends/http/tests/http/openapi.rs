@@ -128,6 +128,7 @@ fn documented_parameters_are_accepted() {
         ("mem", "4e9"),
         ("gpus", "1"),
         ("gpu_mem", "1e9"),
+        ("gpu_share", "1e9"),
         ("gpu_model", "a100"),
         ("label", "a%3Db"),
         ("zone", "rack-7"),
