@@ -28,6 +28,12 @@ export function GpuCells({ gpus }: { gpus: Gpu[] }) {
               {u.optional(gpu.state === "free" ? gpu.mem_total : gpu.mem_used, u.bytes)}
             </small>
           </p>
+          {!!gpu.shares?.length && (
+            <p>
+              <small>{u.count(gpu.shares.length, "share")}</small>{" "}
+              <small>{u.bytes(gpu.shares.reduce((sum, share) => sum + share.granted, 0))}</small>
+            </p>
+          )}
           {gpu.state === "busy" && <i style={{ width: `${(gpu.busy ?? 0) * 100}%` }} />}
         </li>
       ))}

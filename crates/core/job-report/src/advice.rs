@@ -218,8 +218,10 @@ fn cpus(job: &JobReport) -> Option<String> {
         Some(format!("{fact}; ask for more, or start fewer threads."))
     } else if used >= limit * CPU_LOW {
         None
-    } else if limit <= 1.0 {
-        Some(format!("{fact}; check what it waits for."))
+    } else if limit <= job.nodes.len() as f64 {
+        // It cannot ask for fewer, and a job with a GPU is meant to wait for that.
+        let advice = format!("{fact}; check what it waits for.");
+        job.gpu_usage.is_empty().then_some(advice)
     } else if peak >= limit * CPU_LOW {
         Some(format!(
             "{fact}, and {} at its peak; ask for fewer, or run its serial phases as a separate job.",

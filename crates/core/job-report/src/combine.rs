@@ -53,6 +53,10 @@ impl JobReport {
             for node in &mut report.nodes {
                 node.state = launch.state_on(&node.node, node.state);
             }
+            // The last sample is up to an interval older than the end.
+            if launch.outcome.is_some() && launch.state != JobState::Lost {
+                report.end = report.end.max(launch.end);
+            }
         }
         Some(report)
     }

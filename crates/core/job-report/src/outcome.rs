@@ -95,7 +95,7 @@ impl JobOutcome {
 
     /// Returns the outcome of a part that was ended because another has failed.
     pub fn aborted() -> JobOutcome {
-        let text = "ended, because the job failed on another node";
+        let text = "stopped because the job failed on another node";
         JobOutcome::described(JobEnding::Aborted, text)
     }
 

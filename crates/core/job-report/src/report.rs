@@ -38,7 +38,7 @@ pub struct JobReport {
     pub state: JobState,
     /// When it started, in Unix seconds.
     pub start: Timestamp,
-    /// The time of its last sample, in Unix seconds.
+    /// When it ended if that is known, or else the time of its last sample, in Unix seconds.
     pub end: Timestamp,
     /// The sums over its nodes. All are null if it was never sampled.
     #[serde(flatten)]
@@ -121,7 +121,7 @@ pub struct OtherJob {
 }
 
 impl JobReport {
-    /// Returns the time from the start to the last sample, in seconds.
+    /// Returns the time from its start to its end, in seconds.
     pub fn seconds(&self) -> f64 {
         self.end.since(self.start).as_secs_f64()
     }

@@ -1,6 +1,7 @@
 //! Describes a job's report in words, for the command line and for messages.
 
 use crate::amount::add;
+use crate::outcome::JobEnding;
 use crate::report::JobReport;
 use crate::summary::JobState;
 use peermon_model::units::{bytes, percent, seconds};
@@ -17,18 +18,17 @@ impl JobReport {
         if !self.user.is_empty() {
             title += &format!(" of {}", self.user);
         }
-        // The samples of a job end up to an interval before the job does.
-        let ended = self
-            .launch
-            .as_ref()
-            .filter(|launch| launch.outcome.is_some());
-        let exact = ended.map(|launch| launch.end.since(launch.start).as_secs_f64());
-        let duration = seconds(exact.unwrap_or(self.seconds()));
+        let duration = seconds(self.seconds());
+        let launch = self.launch.as_ref();
+        let is_timed_out = launch.is_some_and(|launch| launch.has_ending(JobEnding::TimedOut));
         match self.state {
             JobState::Waiting => format!("{title} has been waiting for {duration}."),
             JobState::Cancelled => format!("{title} was cancelled after {duration}."),
             JobState::Running => format!("{title} has been running for {duration}."),
             JobState::Finished => format!("{title} finished after {duration}."),
+            JobState::Failed if is_timed_out => {
+                format!("{title} was ended at its time limit after {duration}.")
+            }
             JobState::Failed => format!("{title} failed after {duration}."),
             JobState::Unknown => format!("{title} is in an unknown state."),
             JobState::Lost if self.launch.is_some() => format!("{title} is lost."),

@@ -252,7 +252,7 @@ impl GpuSummary {
             Vec::from_iter(offers).join(", "),
             Vec::from_iter(states).join(", "),
         ];
-        details.extend(room.into_iter().chain(reserved));
+        details.extend(reserved.or(room));
         details.retain(|text| !text.is_empty());
         let details = details.join("; ").replace(char::is_control, " ");
         format!("{free} of {} GPUs free: {details}", free + others)

@@ -181,14 +181,20 @@ impl NodeFilter {
     pub(crate) fn check_gpus(
         &self,
         summary: impl FnOnce() -> Option<GpuSummary>,
-        claimed: Claimed,
+        mut claimed: Claimed,
     ) -> Result<(), UnmetRequirement> {
         let Some(required) = &self.gpus else {
             return Ok(());
         };
         let found = match summary() {
             Some(summary) if summary.satisfies(required, claimed.gpus) => return Ok(()),
-            Some(summary) => summary.describe(),
+            Some(summary) => {
+                // Each waiting job reserves its request, so their sum can exceed what the node has.
+                if summary.is_reserved {
+                    claimed = Claimed::default();
+                }
+                summary.describe()
+            }
             None => "it reports no GPUs".into(),
         };
         let description = format!("{required} ({found})");

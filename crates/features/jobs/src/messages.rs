@@ -11,7 +11,7 @@ use crate::{Jobs, report};
 use parking_lot::Mutex;
 use peermon_api::job_message::JobMessage;
 use peermon_api::{Caller, Error};
-use peermon_job_report::{JobEnding, JobReport, Launch};
+use peermon_job_report::{JobEnding, JobReport, JobState, Launch};
 use peermon_model::{Backoff, Instant, Timestamp};
 use peermon_runtime::{Context, NodeSelector, now};
 use serde::{Deserialize, Serialize};
@@ -191,6 +191,18 @@ fn compose(job: &JobReport) -> JobMessage {
     let launch = job.launch.clone().unwrap_or_default();
     let usage = job.usage_entries().into_iter();
     let usage = Vec::from_iter(usage.map(|(label, text)| format!("{label}: {text}")));
+    let mut outcome = launch.outcome.clone().unwrap_or_default().text;
+    let cause = launch
+        .parts
+        .iter()
+        .find(|part| part.outcome == launch.outcome);
+    if let Some(part) = cause.filter(|_| launch.node_count > 1 && job.state != JobState::Finished) {
+        outcome += &format!(" on {}", part.node);
+    }
+    let mut advice = job.advice.clone();
+    if launch.parts.iter().any(|part| !part.output.is_empty()) {
+        advice += &format!(" `peermon job logs {}` shows its output.", job.id);
+    }
     JobMessage {
         id: job.id.clone(),
         user: job.user.clone(),
@@ -198,9 +210,9 @@ fn compose(job: &JobReport) -> JobMessage {
         nodes: launch.nodes,
         start: job.start,
         title: job.title(),
-        outcome: launch.outcome.unwrap_or_default().text,
+        outcome,
         usage: usage.join("\n"),
-        advice: job.advice.clone(),
+        advice,
     }
 }
 

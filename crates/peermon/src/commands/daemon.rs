@@ -68,7 +68,8 @@ pub(crate) struct Args {
     /// Use real-time priority and locked memory if permitted
     #[arg(long, value_name = "auto|off")]
     realtime: Option<String>,
-    /// Publish a recorded trace instead of real metrics: a built-in trace name or a file
+    /// Publish a recorded trace instead of real metrics: a built-in trace name or a file. The node then has no GPUs,
+    /// and does not measure its jobs
     #[arg(long, value_name = "TRACE")]
     replay: Option<String>,
     /// Monitor the host whose root file system is mounted at DIR, for use in a container

@@ -76,6 +76,10 @@ fn table(gpus: &[GpuStatus]) -> Table {
             |(used, total): (u64, u64)| format!("{}/{}", bytes(used as f64), bytes(total as f64));
         let shares = gpu.shares.iter().map(|share| share.granted as f64);
         let left = gpu.free_by.map(|time| time.since(now).as_secs_f64().ceil());
+        let workloads = gpu.workloads().map(|list| match gpu.shares.len() {
+            0 | 1 => list,
+            count => format!("{count} jobs: {list}"),
+        });
         table.row(vec![
             Cell::new(sanitise(&gpu.node)),
             Cell::new(gpu.index.to_string()),
@@ -87,7 +91,7 @@ fn table(gpus: &[GpuStatus]) -> Table {
             Cell::optional(shares.reduce(|a, b| a + b), bytes),
             Cell::optional(gpu.temperature, |celsius| format!("{celsius:.0} °C")),
             Cell::optional(gpu.users().as_deref(), sanitise),
-            Cell::optional(gpu.workloads().as_deref(), sanitise),
+            Cell::optional(workloads.as_deref(), sanitise),
             Cell::optional(gpu.idle_seconds, seconds),
             Cell::optional(left, seconds),
             Cell::optional(gpu.reason.as_deref(), sanitise),

@@ -47,7 +47,7 @@ fn owner_is_told_once_through_the_receivers_that_are_open_to_jobs() -> Result<()
     lab.add_webhook("--jobs")?;
     lab.webhook.set_failing(true);
     ensure!(run(&lab, "", "true")?.status.success());
-    let hung = run(&lab, "--notify --time 1 --name hung", "sleep 600")?;
+    let hung = run(&lab, "--notify --time 1s --name hung", "sleep 600")?;
     assert_eq!(hung.status.code(), Some(124));
     eventually("an attempt", || {
         ensure!(

@@ -59,8 +59,10 @@ fn output_of_a_detached_job_is_read_and_followed_from_another_node() {
 fn hung_job_is_warned_and_ended_at_its_limit_which_waiting_jobs_see() {
     with_cluster(&[], |env, cluster| {
         let hung = r#"'trap "echo warned" TERM; while :; do sleep 0.1; done 2>/dev/null'"#;
-        let script = format!("peermon run -q --time 2 --name hung -- {hung} || echo $?");
+        let script = format!("peermon run -q --time 2s --name hung -- {hung} || echo $?");
         assert_eq!(shell(env, &script)?, "warned\n124\n");
+        let refusal = shell(env, "! peermon run --time 30 -- true 2>&1")?;
+        ensure!(refusal.contains("needs a unit"), "{refusal}");
         await_job(
             cluster,
             "hung",
@@ -111,7 +113,7 @@ while rank != '0':
             await_output(
                 env,
                 &format!("peermon job {}", job.id),
-                &["ended, because the job failed"],
+                &["stopped because the job failed"],
             )?;
         }
 

@@ -108,7 +108,7 @@ function facts(job: Job): Record<string, ComponentChildren> {
       job.memory_peak == null ? null : (
         <Usage used={job.memory_peak} limit={job.memory_limit} format={u.bytes} />
       ),
-    GPUs: job.gpus,
+    GPUs: launch?.request?.gpu_share ? null : job.gpus,
     "OOM kills": job.oom_kills,
     Imbalance: job.imbalance == null ? null : u.percent(job.imbalance),
   };

@@ -3,6 +3,9 @@
 import { Bar } from "../../components";
 import * as u from "../../units";
 
+/** Usage above this multiple of a limit is more than an error of measurement. */
+const EXCESS = 1.05;
+
 type Amount = number | null | undefined;
 
 /** Formats a number of CPUs as the daemon's advice does. */
@@ -18,7 +21,11 @@ export function Usage(props: { used: Amount; limit: Amount; format: (v: number) 
       <span>
         {format(used)} <span class="dim">of {format(limit)}</span>
       </span>
-      <Bar level={Math.min(used / limit, 1)} label={`${u.percent(used / limit)} of the limit`} />
+      <Bar
+        level={Math.min(used / limit, 1)}
+        label={`${u.percent(used / limit)} of the limit`}
+        trouble={used > limit * EXCESS ? "warning" : null}
+      />
     </div>
   );
 }

@@ -230,6 +230,16 @@ impl Table {
         Ok(())
     }
 
+    /// A column without any value is the first to go.
+    fn priority(&self, column: usize) -> u8 {
+        let is_blank = !self.rows.is_empty() && self.rows.iter().all(|row| row[column].text == "-");
+        match self.columns[column].priority {
+            u8::MAX => u8::MAX,
+            _ if is_blank => 0,
+            priority => priority,
+        }
+    }
+
     /// Returns the index and width of each visible column.
     fn layout(&self, max_width: Option<usize>) -> Vec<(usize, usize)> {
         let natural_width = |i: usize| {
@@ -253,15 +263,18 @@ impl Table {
             });
             shrunk.sum::<usize>() + GAP * (chosen.len() - 1)
         };
-        let priorities = self.columns.iter().map(|column| column.priority);
-        let chosen = columns::choose(priorities.enumerate(), |chosen| match chosen {
-            [] | [_] => true,
-            [.., next] => match self.columns[*next].priority {
-                u8::MAX => true,
-                ESSENTIAL_PRIORITY.. => total(chosen, 0) <= max_width,
-                _ => total(chosen, READABLE_WIDTH) <= max_width,
+        let priorities = Vec::from_iter((0..self.columns.len()).map(|i| self.priority(i)));
+        let chosen = columns::choose(
+            priorities.iter().copied().enumerate(),
+            |chosen| match chosen {
+                [] | [_] => true,
+                [.., next] => match priorities[*next] {
+                    u8::MAX => true,
+                    ESSENTIAL_PRIORITY.. => total(chosen, 0) <= max_width,
+                    _ => total(chosen, READABLE_WIDTH) <= max_width,
+                },
             },
-        });
+        );
         let mut shown: Vec<_> = chosen.iter().map(|i| (*i, widths[*i])).collect();
 
         // Shrink low-priority columns first, so that names stay complete enough to copy.

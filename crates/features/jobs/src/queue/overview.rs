@@ -58,6 +58,7 @@ async fn list(queue: Queue, _: Caller, _: ListWaiting) -> Result<WaitingList, Er
 fn describe(table: &Snapshot, order: &[&Ticket], now: Instant) -> Vec<WaitingJob> {
     let mut explained = Vec::<(&Ticket, Obstacles)>::new();
     let mut jobs = Vec::new();
+    let mut is_whole_gpu_wanted = false;
     for (ticket, place) in order.iter().zip(1..) {
         let is_known = explained.iter().any(|(other, _)| other.is_like(ticket));
         if !is_known && explained.len() < EXPLAINED_MAX {
@@ -66,11 +67,15 @@ fn describe(table: &Snapshot, order: &[&Ticket], now: Instant) -> Vec<WaitingJob
         }
         let found = explained.iter().find(|(other, _)| other.is_like(ticket));
         let none = Obstacles::default();
-        jobs.push(to_waiting_job(
-            ticket,
-            place,
-            found.map_or(&none, |(_, found)| found),
-        ));
+        let mut job = to_waiting_job(ticket, place, found.map_or(&none, |(_, found)| found));
+        let is_share = ticket.query.gpu_share.is_some();
+        if is_share && is_whole_gpu_wanted && !job.is_blocked {
+            job.detail = job
+                .detail
+                .replacen(';', ", behind a job for a whole GPU;", 1);
+        }
+        is_whole_gpu_wanted |= !is_share && ticket.query.gpu_count() > 0 && !job.is_blocked;
+        jobs.push(job);
     }
     jobs
 }

@@ -342,11 +342,11 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
         health::section(app, n),
         cpu,
         memory,
+        gpus,
         load,
         pressure,
         disks,
         file_systems,
-        gpus,
     ]
 }
 
@@ -486,7 +486,7 @@ fn describe_gpu(gpu: &GpuStatus) -> String {
         active,
         shared.map(|bytes| format!("{} in shares", units::bytes(bytes))),
         gpu.users(),
-        gpu.workloads(),
+        gpu.workloads().map(|list| list.replace(',', ", ")),
         gpu.reason.clone(),
     ];
     let text = Vec::from_iter(parts.into_iter().flatten()).join(", ");

@@ -5,7 +5,7 @@ use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table, bytes, percent, sanitise, seconds};
 use peermon_expr::nodeset;
 use peermon_job_report::{format_cpus, format_kwh};
-use peermon_jobs::api::{JobGpu, JobNode, JobPart, JobReport, JobState, Launch, WaitingJob};
+use peermon_jobs::api::{JobNode, JobPart, JobReport, JobState, Launch, WaitingJob};
 
 /// A job with more nodes shows only the busiest and the idlest, and those with a problem.
 const NODES_MAX: usize = 16;
@@ -43,7 +43,7 @@ pub(super) fn print(
     }
     if !job.gpu_usage.is_empty() {
         output.line("")?;
-        output.prose_table(gpu_table(&job.gpu_usage))?;
+        output.prose_table(gpu_table(job))?;
         if let hidden @ 1.. = job.gpu_usage.len().saturating_sub(GPUS_MAX) {
             output.hint(&format!("{hidden} busier GPUs; --json lists all."))?;
         }
@@ -240,8 +240,8 @@ fn node_table(job: &JobReport, nodes: &[&JobNode]) -> Table {
     table
 }
 
-fn gpu_table(gpus: &[JobGpu]) -> Table {
-    let mut gpus = Vec::from_iter(gpus);
+fn gpu_table(job: &JobReport) -> Table {
+    let mut gpus = Vec::from_iter(&job.gpu_usage);
     gpus.sort_by(|a, b| a.busy.unwrap_or(0.0).total_cmp(&b.busy.unwrap_or(0.0)));
     gpus.truncate(GPUS_MAX);
     gpus.sort_by_key(|gpu| (&gpu.node, gpu.index));
@@ -265,7 +265,7 @@ fn gpu_table(gpus: &[JobGpu]) -> Table {
             Cell::optional(gpu.sm_active, percent),
             Cell::optional(gpu.tensor_active, percent),
             Cell::optional(gpu.memory_peak, bytes),
-            Cell::optional(gpu.memory_total, bytes),
+            Cell::optional(job.gpu_share().or(gpu.memory_total), bytes),
             Cell::optional(gpu.energy, format_kwh),
             Cell::new(if gpu.shared { "yes" } else { "no" }),
         ]);

@@ -105,7 +105,7 @@ pub(crate) struct Args {
     #[arg(
         long,
         value_name = "DURATION",
-        value_parser = crate::duration::whole_seconds(1..=TIME_LIMIT_MAX),
+        value_parser = parse_time_limit,
         conflicts_with = "no_job"
     )]
     time: Option<u32>,
@@ -206,6 +206,16 @@ fn parse_name(text: &str) -> Result<String, String> {
     Err(format!(
         "expected 1 to {NAME_CHARS_MAX} printable characters"
     ))
+}
+
+fn parse_time_limit(text: &str) -> Result<u32, String> {
+    // Slurm reads a bare number as minutes, and the other options of peermon read it as seconds.
+    if text.parse::<f64>().is_ok() {
+        return Err(format!(
+            "the limit needs a unit, as in {text}s, {text}m or {text}h"
+        ));
+    }
+    crate::duration::whole_seconds(1..=TIME_LIMIT_MAX)(text)
 }
 
 impl Args {
