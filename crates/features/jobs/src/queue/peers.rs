@@ -3,7 +3,9 @@
 //! Gossip carries only a version for each daemon. Those that have jobs to start fetch the first
 //! jobs when it changes.
 
+use futures_util::future::join_all;
 use peermon_api::{Call, Route};
+use peermon_model::pull::{Progress, Pull};
 use peermon_model::{Extension, Instant, NodeId, Snapshot};
 use peermon_node::turns::Ticket;
 use peermon_runtime::{Context, Puller};
@@ -13,8 +15,6 @@ use std::time::Duration;
 
 /// The longest that a daemon which does not answer delays a plan.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time before that daemon is asked again.
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// A daemon that starts no job for this long, although one has its turn, probably cannot reach the
 /// node. Its jobs are ignored until they change.
 const STALL_TIME: Duration = Duration::from_secs(10);
@@ -40,9 +40,8 @@ pub(super) fn advertised(table: &Snapshot) -> Vec<(NodeId, &[u8])> {
 
 #[derive(Default)]
 struct Peer {
-    version: Vec<u8>,
+    pull: Pull<Vec<u8>>,
     tickets: Vec<Ticket>,
-    retry_at: Instant,
     /// Since when every plan has started one of the jobs.
     has_turn_since: Option<Instant>,
 }
@@ -58,13 +57,11 @@ impl Peers {
         let versions = BTreeMap::from_iter(advertised(&table));
         self.0.retain(|id, _| versions.contains_key(id));
 
-        let now = cx.host.now();
-        let due = versions.into_iter().filter(|(id, version)| {
-            let known = self.0.get(id);
-            known.is_none_or(|peer| peer.version != *version && peer.retry_at <= now)
-        });
-        let fetches = Vec::from_iter(due.map(|(id, version)| fetch(cx, id, version.to_vec())));
-        self.0.extend(futures_util::future::join_all(fetches).await);
+        for id in versions.keys() {
+            self.0.entry(*id).or_default();
+        }
+        let peers = self.0.iter_mut();
+        join_all(peers.map(|(id, peer)| peer.refresh(cx, *id, versions[id].to_vec()))).await;
     }
 
     pub(super) fn tickets(&self) -> impl Iterator<Item = &Ticket> {
@@ -84,16 +81,22 @@ impl Peers {
     }
 }
 
-async fn fetch(cx: &Context, id: NodeId, version: Vec<u8>) -> (NodeId, Peer) {
-    let request = ReadWaiting { all: false };
-    let answer = tokio::time::timeout(FETCH_TIMEOUT, cx.peer_call(id, &request)).await;
-    let mut peer = Peer::default();
-    if let Ok(Ok(tickets)) = answer {
-        peer.version = version;
-        peer.tickets = tickets;
-    } else {
-        tracing::debug!(node = id.short(), "planning without a node's waiting jobs");
-        peer.retry_at = cx.host.now() + RETRY_PAUSE;
+impl Peer {
+    async fn refresh(&mut self, cx: &Context, id: NodeId, version: Vec<u8>) {
+        if !self.pull.is_due(cx.host.now(), &version) {
+            return;
+        }
+        self.pull.start(version);
+        let request = ReadWaiting { all: false };
+        let answer = tokio::time::timeout(FETCH_TIMEOUT, cx.peer_call(id, &request)).await;
+        let (tickets, progress) = if let Ok(Ok(tickets)) = answer {
+            (tickets, Progress::Complete)
+        } else {
+            tracing::debug!(node = id.short(), "planning without a node's waiting jobs");
+            (Vec::new(), Progress::Failed)
+        };
+        self.pull.finish(cx.host.now(), progress);
+        self.tickets = tickets;
+        self.has_turn_since = None;
     }
-    (id, peer)
 }
