@@ -140,7 +140,7 @@ struct Results {
 }
 
 /// Simulates jobs on shared machines under each placement policy. Prints the results and writes
-/// placement-figures.md.
+/// placement-figures.md and placement-figures.tsv.
 #[derive(Debug, Parser)]
 pub(crate) struct Options {
     /// Cluster sizes, 50 to 2000
@@ -168,10 +168,17 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let results = measure(options);
     report::table(&results).print();
 
-    let path = out.join("placement-figures.md");
-    let page = report::markdown(&results, options.seeds);
-    std::fs::write(&path, page).with_context(|| format!("writing {}", path.display()))?;
-    println!("\nwrote {}", path.display());
+    for (name, text) in [
+        (
+            "placement-figures.md",
+            report::markdown(&results, options.seeds),
+        ),
+        ("placement-figures.tsv", report::tsv(&results)),
+    ] {
+        let path = out.join(name);
+        std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
+        println!("wrote {}", path.display());
+    }
     Ok(())
 }
 

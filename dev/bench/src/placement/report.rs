@@ -1,4 +1,4 @@
-//! Formats the results as one table.
+//! Formats the results as a page with the main ones, and as a file with all.
 
 use super::{BURST_USERS, BURSTS_SECONDS, Experiment, Results, clusters};
 use peermon_bench::table::Table;
@@ -20,19 +20,18 @@ impl Experiment {
 }
 
 /// Returns the mean slowdown of each kind of job, with one row per experiment and policy.
-pub(super) fn table(results: &[Results]) -> Table {
+pub(super) fn table<'a>(results: impl IntoIterator<Item = &'a Results>) -> Table {
     let mut headers = vec!["nodes", "workload", "policy"];
     headers.extend(Kind::ALL.map(Kind::name));
     let mut table = Table::new("Mean slowdown", &headers);
 
     for result in results {
-        for (index, (policy, outcome)) in result.policies.iter().enumerate() {
-            let mut row = if index == 0 {
-                vec![result.nodes.to_string(), result.experiment.title()]
-            } else {
-                vec![String::new(); 2]
-            };
-            row.push((*policy).to_string());
+        for (policy, outcome) in &result.policies {
+            let mut row = vec![
+                result.nodes.to_string(),
+                result.experiment.title(),
+                (*policy).into(),
+            ];
             row.extend(Kind::ALL.map(|kind| format!("{:.3}", outcome.mean(Some(kind)))));
             table.rows.push(row);
         }
@@ -55,5 +54,20 @@ pub(super) fn markdown(results: &[Results], seeds: u64) -> String {
         runs.join(", "),
         BURSTS_SECONDS / 600.0
     );
-    page + &table(results).markdown()
+    let main = results.iter().filter(|result| {
+        let is_shown = matches!(
+            result.experiment,
+            Experiment::Stream(0.2) | Experiment::Bursts(0.0)
+        );
+        is_shown && result.nodes == sizes[0]
+    });
+    page + &table(main).markdown()
+        + "\n`docs/internals/placement-figures.tsv` has the other loads and cluster sizes.\n"
+}
+
+/// Returns all results, separated by tabs.
+pub(super) fn tsv(results: &[Results]) -> String {
+    let Table { headers, rows, .. } = table(results);
+    let lines = std::iter::once(&headers).chain(&rows);
+    lines.map(|cells| cells.join("\t") + "\n").collect()
 }
