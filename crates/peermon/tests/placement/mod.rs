@@ -587,6 +587,7 @@ fn run_executes_on_several_nodes() {
             "run",
             "-n",
             "3",
+            "--keep-going",
             "--",
             "echo out; echo err >&2; test $(hostname) = node-2",
         ])?;

@@ -24,7 +24,7 @@ pub(super) fn parse_id(text: &str) -> Result<String, &'static str> {
         return Ok(text.into());
     }
     Err(
-        "expected an ID of `peermon run`, such as run-3fa9c01d; for a job of Slurm, use Slurm's commands",
+        "expected an ID of `peermon run`, such as run-3fa9c01d; Slurm has its own commands, such as scancel",
     )
 }
 
