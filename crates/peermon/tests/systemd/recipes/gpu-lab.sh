@@ -13,4 +13,5 @@ for node in "${nodes[@]}"; do
         printf "[Service]\nEnvironment=NVML_STATE=/etc/nvml-state\n" \
             >/etc/systemd/system/peermon.service.d/nvml.conf' <libnvidia-ml.so.1
 done
+ssh gpu-2 mkdir "$PWD"
 form_cluster "${nodes[@]}"
