@@ -1,164 +1,182 @@
+"""The two clients, which bind the functions in `_calls` to a driver."""
+
 from __future__ import annotations
 
-import logging
+import functools
+import inspect
 import os
-from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import closing
-from itertools import islice
-from typing import Literal
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._transport import Transport, find_daemon
-from ._types import Candidate, History, Node, Notice, Sample, Series, Unanswered
-from ._types import decode, decode_value, encode_value
+from . import _asyncio, _blocking
+from ._calls import alerts as _alerts
+from ._calls import jobs as _jobs
+from ._calls import placement as _placement
+from ._calls import push as _push
+from ._calls import queries as _queries
+from ._calls import services as _services
+from ._calls import streams as _streams
+from ._session import Session
+from ._steps import Call, Stream
+from ._types import Duration
+
+# Python 3.9 lacks these.
+if TYPE_CHECKING:
+    from typing import Concatenate, ParamSpec
+
+    P = ParamSpec("P")
+
+T = TypeVar("T")
 
 
-def log_notice(notice: Notice) -> None:
-    level = logging.INFO if notice.event in ("no_match", "changed") else logging.WARNING
-    logging.getLogger("peermon").log(level, "%s: %s", notice.node, notice.message)
+class BaseClient:
+    def __init__(
+        self,
+        api: str | None = None,
+        *,
+        token: str | None = None,
+        timeout: Duration = 65,
+        ca_file: str | os.PathLike[str] | None = None,
+        reconnect: Duration | None = None,
+    ) -> None:
+        """`api` is a socket path or URL, and defaults to `PEERMON_API` or the local daemon.
+
+        `token` defaults to `PEERMON_TOKEN`. `timeout` limits each wait for a response. `ca_file`
+        has the certificate of an HTTPS daemon or of its issuer, and replaces the system's.
+
+        `reconnect` is how long a call waits for a daemon that is away. By default, calls fail at
+        once until the client has reached the daemon, and from then on wait for a minute.
+        """
+        self._session = Session(api, token, timeout, ca_file, reconnect)
 
 
-class Client:
+def blocking(
+    call: Callable[Concatenate[Session, P], Call[T]],
+) -> Callable[Concatenate[BaseClient, P], T]:
+    def method(self: BaseClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _blocking.run(call(self._session, *args, **kwargs))
+
+    document(method, call, "{}")
+    return method
+
+
+def blocking_stream(
+    call: Callable[Concatenate[Session, P], Stream[T]],
+) -> Callable[Concatenate[BaseClient, P], Generator[T, None, None]]:
+    def method(self: BaseClient, /, *args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
+        return _blocking.iterate(call(self._session, *args, **kwargs))
+
+    document(method, call, "Generator[{}, None, None]")
+    return method
+
+
+def awaitable(
+    call: Callable[Concatenate[Session, P], Call[T]],
+) -> Callable[Concatenate[BaseClient, P], Coroutine[Any, Any, T]]:
+    async def method(self: BaseClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await _asyncio.run(call(self._session, *args, **kwargs))
+
+    document(method, call, "{}")
+    return method
+
+
+def async_stream(
+    call: Callable[Concatenate[Session, P], Stream[T]],
+) -> Callable[Concatenate[BaseClient, P], AsyncGenerator[T, None]]:
+    def method(self: BaseClient, /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
+        return _asyncio.iterate(call(self._session, *args, **kwargs))
+
+    document(method, call, "AsyncGenerator[{}, None]")
+    return method
+
+
+def document(method: Callable[..., object], call: Callable[..., object], returns: str) -> None:
+    """Make `help` show the call's text and parameters, and the `T` of its result within `returns`."""
+    functools.update_wrapper(method, call)
+    signature = inspect.signature(call)
+    _, *parameters = signature.parameters.values()
+    receiver = inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    result = signature.return_annotation.partition("[")[2].removesuffix("]")
+    vars(method)["__signature__"] = inspect.Signature(
+        [receiver, *parameters], return_annotation=returns.format(result)
+    )
+
+
+class Client(BaseClient):
     """A client of one daemon, which threads can share. Failed requests raise `peermon.Error`.
 
-    `api` is a socket path or URL, and defaults to `PEERMON_API` or the local daemon. `token`
-    defaults to `PEERMON_TOKEN`. `timeout` limits each wait for a response, in seconds.
-
-    A `nodes` argument is a name, a node set such as `n[1-8]`, or a group.
+    A `nodes` argument is a name, a node set such as `n[1-8]`, or a group. A time is Unix seconds or
+    a `datetime`, and a duration is seconds or a `timedelta`.
     """
 
-    def __init__(
-        self, api: str | None = None, *, token: str | None = None, timeout: float = 65
-    ) -> None:
-        api = api or os.getenv("PEERMON_API") or find_daemon()
-        self._transport = Transport(api, token or os.getenv("PEERMON_TOKEN"), timeout)
+    nodes = blocking(_placement.nodes)
+    best = blocking(_placement.best)
+    claims = blocking(_placement.claims)
+    claim = blocking(_placement.claim)
+    claim_best = blocking(_placement.claim_best)
+    renew_claim = blocking(_placement.renew_claim)
+    cancel_claim = blocking(_placement.cancel_claim)
 
-    def nodes(
-        self, *, where: str | None = None, state: str | None = None, order: str | None = None
-    ) -> list[Node]:
-        """Return the matching nodes, by name or in descending `order` of an expression."""
-        query = {"where": where, "state": state, "order": order}
-        return decode(Node, self._transport.get("nodes", query))
+    watch = blocking_stream(_streams.watch)
+    wait = blocking(_streams.wait)
 
-    def best(
-        self,
-        n: int = 1,
-        *,
-        by: Literal["cpu", "mem", "both"] = "both",
-        cpus: int | None = None,
-        mem: float | None = None,
-        gpus: int | None = None,
-        where: str | None = None,
-        order: str | None = None,
-    ) -> list[Candidate]:
-        """Return up to `n` nodes with these idle CPUs, available bytes and GPUs, best first."""
-        query = dict(n=n, by=by, cpus=cpus, mem=mem, gpus=gpus, where=where, order=order)
-        return decode(Candidate, self._transport.get("best", query)["best"])
+    push = blocking(_push.push)
+    push_many = blocking(_push.push_many)
 
-    def watch(
-        self,
-        *selectors: str,
-        nodes: str | None = None,
-        interval: float | None = None,
-        count: int | None = None,
-        duration: float | None = None,
-        on_notice: Callable[[Notice], None] = log_notice,
-        **options: str | float | Sequence[str],
-    ) -> Generator[Sample, None, None]:
-        """Yield the latest sample of each matching series, and then new samples.
+    query = blocking(_queries.query)
+    query_range = blocking(_queries.query_range)
+    history = blocking(_queries.history)
 
-        Each of `selectors` can be any PromQL query, such as `cpu.busy > 90%`.
-        The subscription starts with the iteration. It ends after `count` samples, after `duration`
-        seconds, or when the generator is closed. Gaps and unreachable nodes go to `on_notice`,
-        which logs them by default. `options` are other parameters of `/api/v1/watch`, such as
-        `deadband` or `channel`.
-        """
-        query = dict(options, selector=selectors, nodes=nodes, interval=interval)
-        updates = self._transport.stream("watch", query, duration)
+    jobs = blocking(_jobs.jobs)
+    job_report = blocking(_jobs.job_report)
+    wait_job = blocking(_jobs.wait_job)
+    cancel_job = blocking(_jobs.cancel_job)
 
-        def samples() -> Generator[Sample, None, None]:
-            for update in updates:
-                for notice in decode(Notice, update["notices"]):
-                    on_notice(notice)
-                for sample in update["samples"]:
-                    sample["value"] = decode_value(sample["value"])
-                yield from decode(Sample, update["samples"])
+    services = blocking(_services.services)
+    watch_services = blocking_stream(_services.watch_services)
+    register_service = blocking(_services.register_service)
+    deregister_service = blocking(_services.deregister_service)
+    release_service = blocking(_services.release_service)
 
-        with closing(updates):
-            yield from islice(samples(), count)
+    alerts = blocking(_alerts.alerts)
+    silences = blocking(_alerts.silences)
+    silence = blocking(_alerts.silence)
+    remove_silence = blocking(_alerts.remove_silence)
 
-    def wait(
-        self,
-        condition: str,
-        *,
-        nodes: str | None = None,
-        all_nodes: bool = False,
-        hold: float | None = None,
-        timeout: float | None = None,
-    ) -> list[str]:
-        """Block until `condition` has held for `hold` seconds on any node, or on `all_nodes`.
 
-        The condition is a PromQL query, which holds where it returns a series.
-        `nodes` defaults to the daemon's own. Returns the nodes on which the condition holds, or
-        raises `TimeoutError` after `timeout` seconds.
-        """
-        query = {"expr": condition, "nodes": nodes, "all": all_nodes, "for": hold}
-        with closing(self._transport.stream("wait", query, timeout)) as updates:
-            for update in updates:
-                for notice in decode(Notice, update["notices"]):
-                    log_notice(notice)
-                if update["met"]:
-                    return list(update["nodes"])
-        raise TimeoutError(f"{condition!r} did not become true within {timeout} s")
+class AsyncClient(BaseClient):
+    """`Client` for asyncio. Await its calls, and read its streams with `async for`."""
 
-    def push(
-        self,
-        metric: str,
-        value: float,
-        labels: Mapping[str, str] | None = None,
-        *,
-        unit: str | None = None,
-        kind: Literal["gauge", "counter"] = "gauge",
-        ttl: float | None = None,
-    ) -> None:
-        """Publish a sample on the daemon's node. Its series expires after `ttl` (300) seconds.
+    nodes = awaitable(_placement.nodes)
+    best = awaitable(_placement.best)
+    claims = awaitable(_placement.claims)
+    claim = awaitable(_placement.claim)
+    claim_best = awaitable(_placement.claim_best)
+    renew_claim = awaitable(_placement.renew_claim)
+    cancel_claim = awaitable(_placement.cancel_claim)
 
-        The daemon adds the label `pushed_by` for an unprivileged user.
-        """
-        number = encode_value(float(value))
-        sample = dict(metric=metric, value=number, labels=dict(labels or {}), unit=unit, kind=kind)
-        self._transport.post("push", {"samples": [sample], "ttl": ttl})
+    watch = async_stream(_streams.watch)
+    wait = awaitable(_streams.wait)
 
-    def history(
-        self,
-        *selectors: str,
-        nodes: str | None = None,
-        last: float | None = None,
-        start: float | None = None,
-        end: float | None = None,
-        step: float | None = None,
-        raw: bool = False,
-    ) -> History:
-        """Return stored values of the `last` seconds (one hour), or from `start` to `end`.
+    push = awaitable(_push.push)
+    push_many = awaitable(_push.push_many)
 
-        Counters are rates per second unless `raw` is set. An argument that is more than a selector,
-        such as `sum by (zone) (mem.available)`, is evaluated as PromQL at each step.
-        """
-        request = {"last": last, "from": start, "to": end, "step": step, "nodes": nodes}
-        request["chart"] = "raw" if raw else "means"
-        series: list[Series] = []
-        unanswered: list[Unanswered] = []
-        warnings: list[str] = []
-        for query in selectors:
-            response = self._transport.get("query", {**request, "query": query})
-            # The first answer sets the times of the others.
-            step = response.get("step")
-            request.update(step=step, to=response["time"])
-            for item in response["series"]:
-                item["node"] = item["labels"].pop("instance", "*")
-                item["metric"] = item["labels"].pop("__name__", query)
-                item["points"] = [[time, decode_value(value)] for time, value in item["points"]]
-            series += decode(Series, response["series"])
-            missing = decode(Unanswered, response["unanswered"])
-            unanswered += [node for node in missing if node not in unanswered]
-            warnings += [text for text in response["warnings"] if text not in warnings]
-        return History(step or 0, series, unanswered, warnings)
+    query = awaitable(_queries.query)
+    query_range = awaitable(_queries.query_range)
+    history = awaitable(_queries.history)
+
+    jobs = awaitable(_jobs.jobs)
+    job_report = awaitable(_jobs.job_report)
+    wait_job = awaitable(_jobs.wait_job)
+    cancel_job = awaitable(_jobs.cancel_job)
+
+    services = awaitable(_services.services)
+    watch_services = async_stream(_services.watch_services)
+    register_service = awaitable(_services.register_service)
+    deregister_service = awaitable(_services.deregister_service)
+    release_service = awaitable(_services.release_service)
+
+    alerts = awaitable(_alerts.alerts)
+    silences = awaitable(_alerts.silences)
+    silence = awaitable(_alerts.silence)
+    remove_silence = awaitable(_alerts.remove_silence)
