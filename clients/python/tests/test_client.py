@@ -1,4 +1,7 @@
-"""Run by crates/peermon/tests/files, which starts the nodes `local` and `remote`."""
+"""Tests on two nodes. As a script, this file also runs the other tests of its directory.
+
+crates/peermon/tests/files runs it, and starts the nodes `local` and `remote`.
+"""
 
 import math
 import os
@@ -11,6 +14,7 @@ from unittest import mock
 
 import peermon
 from peermon import _transport
+from support import eventually
 
 local = peermon.Client()
 remote = peermon.Client(os.environ["REMOTE_API"])
@@ -24,7 +28,7 @@ class ClientTest(unittest.TestCase):
             mock.patch.dict(os.environ, XDG_RUNTIME_DIR=home),
             mock.patch.object(_transport, "SYSTEM_SOCKET", f"{home}/none"),
         ):
-            self.assertEqual(_transport.find_daemon(), f"{home}/none")
+            self.assertIsNone(_transport.find_daemon())
             os.mkdir(f"{home}/peermon")
             listener.bind(f"{home}/peermon/peermon.sock")
             listener.listen()
@@ -68,6 +72,12 @@ class ClientTest(unittest.TestCase):
         with self.assertRaisesRegex(peermon.Error, "/missing.sock"):
             peermon.Client("/missing.sock").nodes()
 
+    def test_claim_is_cancelled_only_through_its_own_daemon(self) -> None:
+        made = remote.claim("remote")
+        (seen,) = eventually(local.claims)
+        self.assertRaises(ValueError, local.cancel_claim, seen)
+        remote.cancel_claim(made)
+
 
 if __name__ == "__main__":
-    unittest.main()
+    unittest.main(module=None, argv=[__file__, "discover", os.path.dirname(__file__)])
