@@ -58,6 +58,17 @@ const SHRINKING_FUNCTIONS: [&str; 8] = [
     "sum_over_time",
 ];
 
+/// The functions that add up what happened in a window, so that a period without samples lowers their result.
+const ACCUMULATING_FUNCTIONS: [&str; 7] = [
+    "changes",
+    "count_over_time",
+    "delta",
+    "increase",
+    "rate",
+    "resets",
+    "sum_over_time",
+];
+
 /// The functions whose result can change in either direction if a window lacks its past.
 const AVERAGING_FUNCTIONS: [&str; 8] = [
     "avg_over_time",
@@ -252,6 +263,14 @@ impl Query {
     pub fn is_absence(&self) -> bool {
         let is_absent = |name| matches!(name, "absent" | "absent_over_time");
         matches!(&*self.expr, Expr::Call(function, _) if is_absent(function.name))
+    }
+
+    /// Returns whether a period in which nothing was sampled distorts the result, as it does that of `rate` or
+    /// `sum_over_time`. A maximum or an average of the remaining samples is still a fair estimate.
+    pub fn accumulates(&self) -> bool {
+        self.expr.any(&|expr| {
+            matches!(expr, Expr::Call(function, _) if ACCUMULATING_FUNCTIONS.contains(&function.name))
+        })
     }
 
     /// Returns whether `missing` data can be the reason for a result: the query uses `absent` or `unless`, or

@@ -52,6 +52,11 @@ fn unplugged_node_does_not_resolve_an_absence() -> Result<()> {
 }
 
 #[test]
+fn alert_that_recovers_after_a_restart_of_all_nodes_is_resolved() -> Result<()> {
+    run(&["scenarios/recovery-after-restart.toml"]).map(drop)
+}
+
+#[test]
 fn workstation_that_is_plugged_in_again_sends_nothing_stale() -> Result<()> {
     run(&["scenarios/workstation-plugged-in.toml"]).map(drop)
 }

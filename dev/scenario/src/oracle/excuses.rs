@@ -34,8 +34,15 @@ impl Scenario {
                 .all(|node| !self.can_record(&self.side_of(node, time), job, target, time))
         });
         let suspected = self.during(FaultKind::causes_suspicion);
+        // With fewer than three nodes, no majority corrects a clock, and samples get its wrong times.
+        let misdated = self.when(|time| {
+            let is_far_off = |kind: &FaultKind| matches!(kind, FaultKind::ClockError { ahead, .. } if ahead.unsigned_abs() > FAILOVER);
+            let running = self.all_nodes().filter(|node| self.is_running(*node, time));
+            self.faults_at(time).any(is_far_off) && running.count() < 3
+        });
         let mut lost = unpolled
             .or(&suspected)
+            .or(&misdated)
             .or(&self.edges(FaultKind::moves_work))
             .widen(0, FAILOVER);
         for fault in &self.faults {
@@ -43,6 +50,11 @@ impl Scenario {
                 fault.kind.stops_daemon() && fault.kind.node_fault() != Some(NodeFault::Reboot);
             if is_sudden || fault.kind.is_partition() {
                 lost.insert(fault.at.saturating_sub(job.scrape_duration + UNSAVED)..fault.at);
+            }
+            // A node that is cut off cannot know that it has become the job's only poller.
+            if matches!(&fault.kind, FaultKind::JobMoved { job: name, .. } if *name == job.name) {
+                let Bounds { must, may } = self.edit_in_force(&fault.kind);
+                lost = lost.or(&may.without(&must));
             }
         }
         lost

@@ -1,7 +1,7 @@
 //! Keeps episodes open after a time in which no member was running, until their rules' windows have filled again.
 //!
 //! Nobody polled the targets in that time, so `rate(x[1m])` has no result at first, and then one that is too low. Neither is a
-//! recovery. A node that has started cannot know whether the others kept running, so it asks the history.
+//! recovery. A result such as that of `max_over_time` or `irate` counts as soon as it has samples. A node that has started cannot know whether the others kept running, so it asks the history.
 
 use crate::log::Log;
 use crate::log::episode::{Episode, Kind};
@@ -67,10 +67,17 @@ impl Blackout {
         let Some(rule) = all.find(|rule| rule.name() == episode.rule) else {
             return false;
         };
-        let window = round.dependence(rule).reach;
-        (lacks_data || !window.is_zero())
-            && episode.alert.since < ended
-            && view.snapshot.wall.since(ended) < (window + FIRST_POLLS).min(HOLD_MAX)
+        let dependence = round.dependence(rule);
+        let is_joined = !dependence.reach.is_zero() && rule.selectors().count() > 1;
+        let hold = if lacks_data || dependence.accumulates {
+            (dependence.reach + FIRST_POLLS).min(HOLD_MAX)
+        } else if is_joined {
+            // The tested series is there, but one that it is joined with may not have been polled yet.
+            FIRST_POLLS
+        } else {
+            return false;
+        };
+        episode.alert.since < ended && view.snapshot.wall.since(ended) < hold
     }
 
     /// Asks the history, once there is an episode that depends on the answer.

@@ -13,6 +13,8 @@ const RECORDING_TIME: Duration = Duration::from_secs(2);
 pub struct Dependence {
     /// The longest window of the rule and of the recording rules that it depends on.
     pub reach: Duration,
+    /// Whether the rule or one of those [accumulates](peermon_promql::Query::accumulates) over its window.
+    pub accumulates: bool,
     /// The number of recording rules in the longest chain that feeds this rule, ignoring cycles. For example, it is 2
     /// if this rule reads the output of rule `b`, and `b` reads the output of rule `c`.
     depth: u32,
@@ -23,6 +25,7 @@ impl Dependence {
     pub(crate) fn none(rule: &CompiledRule) -> Dependence {
         Dependence {
             reach: rule.window(),
+            accumulates: rule.when().query.accumulates(),
             depth: 0,
         }
     }
@@ -56,6 +59,7 @@ pub(crate) fn of_rules(rules: &[&CompiledRule]) -> BTreeMap<String, Dependence> 
         let input = all[next];
         for &reader in &readers[next] {
             all[reader].reach = all[reader].reach.max(input.reach);
+            all[reader].accumulates |= input.accumulates;
             if let Some(count) = unvisited_inputs.get_mut(&reader) {
                 *count -= 1;
                 all[reader].depth = all[reader].depth.max(input.depth + 1);

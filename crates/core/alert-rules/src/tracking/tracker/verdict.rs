@@ -5,7 +5,7 @@ use super::trends::Trends;
 use super::{Results, Tracked, Verdict};
 use crate::definition::compiled::{CompiledRule, Scope};
 use crate::evaluation::context::EvalContext;
-use crate::evaluation::gap::{self, Gap, GapCause, HOLD_MAX};
+use crate::evaluation::gap::{self, Gap, GapCause, HOLD_MAX, LOOKBACK};
 use crate::evaluation::observation::Element;
 use crate::tracking::describe::{self, Cause, HELD_BECAUSE, Occurrence, Transition};
 use crate::tracking::lifecycle::Reading;
@@ -158,9 +158,13 @@ impl Tracked {
         let reading = self.read_absence(rule, labels, operand, results);
 
         // If a query such as `absent(x)` no longer matches, then `x` exists. Missing data cannot change that answer, so
-        // no gap may hold the alert open.
+        // no gap may hold the alert open. But `keep_firing_for` asks whether `x` has stayed, which the last samples of
+        // an unpolled target cannot show. Once those have expired, the query matches again or has found newer ones.
         if rule.when().query.is_absence() && results.when.get(labels).is_none() {
-            gaps.clear();
+            let held_for = self.held_since.map(|since| results.time.since(since));
+            let may_have_left = !rule.rule().keep_firing_for.get().is_zero()
+                && held_for.unwrap_or_default() <= LOOKBACK + rule.window();
+            gaps.retain(|gap| may_have_left && gap.cause == GapCause::Unpolled);
         }
         gaps.retain(|gap| self.is_held_by(gap));
         if gaps.iter().any(|gap| self.may_wait_for(gap, results.time)) {

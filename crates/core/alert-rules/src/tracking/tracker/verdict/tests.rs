@@ -18,6 +18,7 @@ const WITH_CLEAR: &str = "when = 'x > 5'\nclear = 'x < 2'";
 const IMPORTED: &str = "when = 'x > 5'\ngroup = 'g'";
 const LOW_SUM: &str = "when = 'sum(x) < 10'";
 const ABSENT: &str = "when = 'absent(x)'";
+const KEPT_ABSENT: &str = "when = 'absent(x)'\nkeep_firing_for = '1m'";
 const MEMBER: &str = "when = 'peermon_member_age_seconds > 5'";
 const ALL_MEMBERS: &str = "when = 'max(peermon_member_age_seconds) > 5'";
 
@@ -214,6 +215,23 @@ fn gap_holds_a_firing_alert() {
         "absent series is back",
         ABSENT,
         &["match", "no-match down"],
+        "Resolved",
+    );
+    check(
+        "absent series may have left its unpolled target again",
+        KEPT_ABSENT,
+        &["match", "no-match", "no-match unpolled"],
+        "Firing held",
+    );
+    check(
+        "absent series outlasts the samples of an unpolled target",
+        KEPT_ABSENT,
+        &[
+            "match",
+            "no-match",
+            "no-match unpolled",
+            "no-match unpolled",
+        ],
         "Resolved",
     );
     check(
