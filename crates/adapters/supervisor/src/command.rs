@@ -1,5 +1,6 @@
 //! Checks that a node can run a job as asked, and starts its command.
 
+use crate::cgroup::{Anchor, Cgroup};
 use crate::refusal::{Refusal, RefusalKind};
 use crate::spec::{Directory, Spec, Streams, TerminalSize};
 use crate::{JOB_ID_VARIABLE, limits, shell};
@@ -10,7 +11,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -34,13 +35,15 @@ pub(crate) struct Prepared {
     command: Command,
     pub(crate) ends: Ends,
     pub(crate) time_limit: Option<Duration>,
+    pub(crate) cgroup: Option<Cgroup>,
 }
 
 impl Prepared {
     /// Enters the job's directory, takes its umask, and opens its streams. It changes no file's contents.
-    pub(crate) fn new(id: &str, spec: Spec) -> Result<Prepared, Refusal> {
+    pub(crate) fn new(id: &str, spec: Spec, anchor: Option<&Anchor>) -> Result<Prepared, Refusal> {
         let directory = enter(&spec.directory)?;
         let limits = limits::resolve(&spec.limits)?;
+        let (cgroup, entrance) = create_cgroup(id, anchor, spec.memory_max)?.unzip();
         umask(Mode::from_bits_truncate(spec.umask));
 
         let mut variables = BTreeMap::from_iter(spec.variables);
@@ -62,11 +65,17 @@ impl Prepared {
                 })?
             }
         };
-        isolate(&mut command, limits, matches!(ends, Ends::Terminal(_)));
+        isolate(
+            &mut command,
+            limits,
+            entrance,
+            matches!(ends, Ends::Terminal(_)),
+        );
         Ok(Prepared {
             command,
             ends,
             time_limit: spec.time_limit,
+            cgroup,
         })
     }
 
@@ -120,6 +129,26 @@ fn enter(directory: &Directory) -> Result<PathBuf, Refusal> {
     }
 }
 
+/// Returns the job's cgroup and its [entrance](Cgroup::entrance). Only a limit on its memory needs one.
+fn create_cgroup(
+    id: &str,
+    anchor: Option<&Anchor>,
+    memory_max: Option<u64>,
+) -> Result<Option<(Cgroup, File)>, Refusal> {
+    let create = || {
+        let anchor = anchor.ok_or_else(|| {
+            io::Error::other("its logins have no session of systemd with cgroup v2")
+        })?;
+        let cgroup = Cgroup::create(anchor, id)?;
+        memory_max.map_or(Ok(()), |bytes| cgroup.limit_memory(bytes))?;
+        cgroup.entrance().map(|entrance| (cgroup, entrance))
+    };
+    match create() {
+        Err(error) if memory_max.is_some() => Err(refusal("cannot enforce --mem", &error, None)),
+        result => Ok(result.ok()),
+    }
+}
+
 fn refusal(what: &str, error: &io::Error, path: Option<&Path>) -> Refusal {
     let error = error.to_string();
     let (error, _) = error.split_once(" (os error").unwrap_or((&error, ""));
@@ -166,12 +195,20 @@ fn open_file(command: &mut Command, path: &Path) -> io::Result<Ends> {
     Ok(Ends::File(file, path.into()))
 }
 
-/// Gives the command its own session and its limits.
+/// Gives the command its own session, its cgroup and its limits.
 #[allow(unsafe_code)]
-fn isolate(command: &mut Command, limits: Vec<(Resource, Rlimit)>, has_terminal: bool) {
+fn isolate(
+    command: &mut Command,
+    limits: Vec<(Resource, Rlimit)>,
+    cgroup: Option<File>,
+    has_terminal: bool,
+) {
     let stdin = io::stdin();
     let set_up = move || {
         setsid()?;
+        if let Some(mut entrance) = cgroup.as_ref() {
+            entrance.write_all(b"0")?;
+        }
         if has_terminal {
             ioctl_tiocsctty(stdin.as_fd())?;
         }

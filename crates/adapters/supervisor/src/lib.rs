@@ -7,11 +7,12 @@
 //! | The client, `peermon run` | The input and output of ssh | [`client`] |
 //! | The node's daemon | An abstract Unix socket | [`daemon`] |
 //!
-//! `serve` has the course of a job. It checks the [`Spec`] and starts the command (`command`), relays
+//! `serve` has the course of a job. It checks the [`Spec`] and starts the command (`command`) in a `cgroup`, relays
 //! its streams (`streams`), ends all its processes (`job`), and reports until the daemon has saved
 //! the outcome (`reporter`).
 
 mod cancel;
+mod cgroup;
 pub mod client;
 mod command;
 pub mod daemon;
@@ -61,6 +62,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 /// Runs the supervisor in a new process, and returns in this one when that has no more use for the
 /// login. sshd keeps a session open for as long as its first process runs.
 fn start(id: &str) -> io::Result<()> {
+    let anchor = cgroup::Anchor::start();
     let (mut errors, writer) = io::pipe()?;
     // SAFETY: the process has one thread, so the child may do anything.
     #[expect(unsafe_code, reason = "executing this program again takes 8 ms")]
@@ -70,10 +72,10 @@ fn start(id: &str) -> io::Result<()> {
         0 => {
             rustix::stdio::dup2_stderr(&writer)?;
             drop((errors, writer));
-            serve::run(id)
+            serve::run(id, anchor.as_ref())
         }
         _ => {
-            drop(writer);
+            drop((writer, anchor));
             // The signal goes to every process with a supervisor's arguments.
             signal_hook::flag::register(cancel::SIGNAL.as_raw(), Arc::<AtomicBool>::default())?;
             io::copy(&mut errors, &mut io::stderr()).map(drop)

@@ -1,5 +1,6 @@
 //! The course of one job: its checks, its start, the end of its processes, and its last report.
 
+use crate::cgroup::Anchor;
 use crate::client::{Excerpt, GREETING, Notice, Order, Refusal, RefusalKind, Stream};
 use crate::command::{Ends, Prepared};
 use crate::daemon::Verdict;
@@ -39,7 +40,7 @@ enum Event {
 }
 
 /// Serves the client on the standard streams, and returns when nothing is left to do.
-pub(crate) fn run(id: &str) -> io::Result<()> {
+pub(crate) fn run(id: &str, anchor: Option<&Anchor>) -> io::Result<()> {
     setsid()?;
     set_child_subreaper(Some(getpid()))?;
     let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
@@ -55,7 +56,7 @@ pub(crate) fn run(id: &str) -> io::Result<()> {
         is_shutting_down: false,
     };
     match supervisor.next_order() {
-        Some(Order::Prepare(spec)) => supervisor.run_job(*spec)?,
+        Some(Order::Prepare(spec)) => supervisor.run_job(*spec, anchor)?,
         Some(Order::Cancel(ids)) => supervisor.outbox.send(&Notice::Cancelled(cancel::run(ids))),
         Some(Order::Show(excerpt)) => {
             let error = supervisor.show(&excerpt).err();
@@ -145,9 +146,11 @@ impl Supervisor<'_> {
         }
     }
 
-    fn run_job(&mut self, mut spec: Spec) -> io::Result<()> {
+    fn run_job(&mut self, mut spec: Spec, anchor: Option<&Anchor>) -> io::Result<()> {
         let contact = spec.contact.take();
-        let prepared = match Prepared::new(self.id, spec) {
+        // Without a record, nothing could show what a cgroup has counted.
+        let anchor = anchor.filter(|_| contact.is_some());
+        let prepared = match Prepared::new(self.id, spec, anchor) {
             Ok(prepared) => prepared,
             Err(refusal) => {
                 self.refuse(refusal);
@@ -182,12 +185,13 @@ impl Supervisor<'_> {
 
     fn execute(
         &mut self,
-        prepared: Prepared,
+        mut prepared: Prepared,
         variables: Vec<(String, String)>,
         reporter: Option<&Reporter>,
     ) -> io::Result<()> {
         let output = prepared.output();
         let time_limit = prepared.time_limit;
+        let cgroup = prepared.cgroup.take();
         let (command, ends) = prepared.spawn(variables);
         if let Some(reporter) = reporter {
             let group = command.as_ref().map_or(0, |pid| pid.as_raw_pid());
@@ -211,7 +215,10 @@ impl Supervisor<'_> {
                 let mut job = Job::new(command, time_limit);
                 self.watch(&mut job, &mut relay, file.is_some());
                 remarks.extend(job.remark(self.id));
-                job.outcome()
+                match &cgroup {
+                    Some(cgroup) => job.outcome().with_usage(cgroup.usage()),
+                    None => job.outcome(),
+                }
             }
             Err(error) => {
                 remarks.push(format!("cannot run the command: {error}"));
@@ -224,6 +231,12 @@ impl Supervisor<'_> {
             }
         };
 
+        if outcome.usage.is_some_and(|usage| usage.oom_kills > Some(0)) {
+            remarks.push(format!(
+                "job {} ran out of memory, and the kernel killed processes of it",
+                self.id
+            ));
+        }
         // Whoever sees the job end must find its file complete.
         let mut text = String::from_iter(remarks.iter().map(|text| format!("peermon: {text}\n")));
         if let Some(mut file) = file {

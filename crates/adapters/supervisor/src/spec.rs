@@ -22,6 +22,8 @@ pub struct Spec {
     pub limits: Vec<Limit>,
     /// The time after which it is ended.
     pub time_limit: Option<Duration>,
+    /// The bytes of memory at which it is killed.
+    pub memory_max: Option<u64>,
     /// Where its input and output are.
     pub streams: Streams,
     /// How to report to the daemon, or `None` if the job has no record.

@@ -64,6 +64,12 @@ pub(crate) fn advise(job: &JobReport) -> String {
     if job.nodes.is_empty() && job.state == JobState::Running {
         return "The job has not been sampled yet.".into();
     }
+    if job.nodes.is_empty() && job.usage.oom_kills > Some(0.0) {
+        return "The job ran out of memory; ask for more.".into();
+    }
+    if job.nodes.is_empty() && job.usage.read.is_some() {
+        return "The job ended too soon for advice.".into();
+    }
     if job.nodes.is_empty() {
         return "The job was never sampled, so its usage is unknown; it ended too soon, or its \
                 nodes hide their processes."

@@ -40,6 +40,7 @@ impl JobReport {
             report.state = launch.state_beside(report.state);
             report.name.clone_from(&launch.name);
         }
+        report.add_final_usage();
         report.others = jobs
             .iter()
             .map(|job| OtherJob {
@@ -60,6 +61,35 @@ impl JobReport {
         }
         Some(report)
     }
+
+    /// Raises the sampled usage to what the job's cgroups had counted at its end.
+    fn add_final_usage(&mut self) {
+        let parts = self.launch.iter().flat_map(|launch| &launch.parts);
+        let mut unsampled = Vec::new();
+        for (node, last) in
+            parts.filter_map(|part| Some((&part.node, part.outcome.as_ref()?.usage?)))
+        {
+            let usage = match self.nodes.iter_mut().find(|sampled| sampled.node == *node) {
+                Some(sampled) => &mut sampled.usage,
+                None => unsampled.push_mut(JobUsage::default()),
+            };
+            let raise = |known: &mut Option<f64>, last: Option<u64>| {
+                *known = higher(*known, last.map(|last| last as f64))
+            };
+            raise(&mut usage.memory_peak, last.memory_peak);
+            raise(&mut usage.oom_kills, last.oom_kills);
+            raise(&mut usage.read, Some(last.read));
+            raise(&mut usage.written, Some(last.written));
+        }
+        let all = if self.nodes.is_empty() {
+            unsampled
+        } else {
+            self.nodes.iter().map(|node| node.usage).collect()
+        };
+        if !all.is_empty() {
+            self.usage = total(&all);
+        }
+    }
 }
 
 fn unsampled(launch: Launch) -> JobReport {
@@ -73,6 +103,7 @@ fn unsampled(launch: Launch) -> JobReport {
         launch: Some(launch),
         ..JobReport::default()
     };
+    report.add_final_usage();
     report.advice = advice::advise(&report);
     report
 }
@@ -137,7 +168,7 @@ fn combine(records: Vec<NodeSummary>) -> JobReport {
         report.timeline.add(&node.timeline);
         report.nodes.push(node);
     }
-    report.usage = total(&report.nodes);
+    report.usage = total(&Vec::from_iter(report.nodes.iter().map(|node| node.usage)));
     report.imbalance = imbalance(&report.nodes, report.usage.cpu_limit.is_some());
     report
 }
@@ -203,10 +234,10 @@ fn stays(mut summaries: Vec<Summary>) -> Vec<Summary> {
     stays
 }
 
-fn total(nodes: &[JobNode]) -> JobUsage {
+fn total(nodes: &[JobUsage]) -> JobUsage {
     type Field = fn(&JobUsage) -> Option<f64>;
-    let sum = |field: Field| nodes.iter().map(|node| field(&node.usage)).fold(None, add);
-    let limit = |field: Field| nodes.iter().map(|node| field(&node.usage)).sum();
+    let sum = |field: Field| nodes.iter().map(field).fold(None, add);
+    let limit = |field: Field| nodes.iter().map(field).sum();
     JobUsage {
         cpu_seconds: sum(|usage| usage.cpu_seconds),
         cpus: sum(|usage| usage.cpus),

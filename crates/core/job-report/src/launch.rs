@@ -100,6 +100,9 @@ pub struct JobTerms {
     pub detached: bool,
     /// Whether its owner is told of its end.
     pub notify: bool,
+    /// Whether it is killed if it uses more memory than it asked for.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub enforces_memory: bool,
 }
 
 impl JobTerms {
@@ -215,7 +218,8 @@ impl Launch {
         self.has_ending(JobEnding::Moved)
     }
 
-    pub(crate) fn has_ending(&self, kind: JobEnding) -> bool {
+    /// Returns whether the job has ended in this way.
+    pub fn has_ending(&self, kind: JobEnding) -> bool {
         self.outcome.iter().any(|outcome| outcome.kind == kind)
     }
 }

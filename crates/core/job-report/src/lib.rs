@@ -23,7 +23,7 @@ pub use gpus::{Activity, GpuSummary, JobGpu};
 pub use launch::{GRACE, JobPart, JobRequest, JobSetback, JobTerms, Launch};
 pub use ledger::{JobOrder, JobTotals, Ledger, Ranking, UserAllocation};
 pub use merge::Launches;
-pub use outcome::{JobEnding, JobOutcome};
+pub use outcome::{FinalUsage, JobEnding, JobOutcome};
 pub use report::{JobNode, JobReport, JobTimeline, JobUsage, NodeSummary, OtherJob, Records};
 pub use summary::{JobState, Mark, Summary, is_run_id};
 pub use text::{format_cpus, format_kwh};

@@ -23,6 +23,23 @@ pub struct JobOutcome {
     pub signal: Option<i32>,
     /// The outcome in words, such as `exit 3`.
     pub text: String,
+    /// What the job's cgroup had counted at its end, if it had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<FinalUsage>,
+}
+
+/// The exact usage of a job on one node, which includes what happened between two samples.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct FinalUsage {
+    /// The highest memory usage without the page cache, in bytes. Null before Linux 5.19.
+    pub memory_peak: Option<u64>,
+    /// The processes that were killed for lack of memory. Null without the memory controller.
+    pub oom_kills: Option<u64>,
+    /// Bytes read from disks and network file systems.
+    pub read: u64,
+    /// Bytes written to them.
+    pub written: u64,
 }
 
 /// The ways in which a job ends.
@@ -67,7 +84,21 @@ impl JobOutcome {
             exit_status: Some(status),
             signal,
             text,
+            usage: None,
         }
+    }
+
+    /// Adds what the job's cgroup has counted.
+    #[must_use]
+    pub fn with_usage(mut self, usage: FinalUsage) -> JobOutcome {
+        if usage.oom_kills > Some(0)
+            && self.kind == JobEnding::Exited
+            && self.exit_status != Some(0)
+        {
+            self.text += ", out of memory";
+        }
+        self.usage = Some(usage);
+        self
     }
 
     /// Returns the outcome of a command that `signal` has ended.

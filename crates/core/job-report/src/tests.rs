@@ -436,3 +436,43 @@ fn each_node_has_its_own_state_and_output_file() {
     let files = Vec::from_iter(parts.iter().map(|part| &*part.output));
     assert_eq!(files, ["/work/log.n2", "/work/log.n1"]);
 }
+
+#[test]
+fn final_usage_has_what_the_samples_missed() {
+    let usage = FinalUsage {
+        memory_peak: Some(8 << 30),
+        oom_kills: Some(1),
+        read: 5,
+        written: 7,
+    };
+    let mut launch = Launch {
+        user: "ada".into(),
+        node_count: 1,
+        reported: 1,
+        ..Launch::default()
+    };
+    launch.finish(time(100), JobOutcome::exited(137).with_usage(usage));
+    let mut launches = Launches::default();
+    launches.add("n1", &launch);
+    let launches = launches.merged();
+
+    let sampled = NodeSummary {
+        node: "n1".into(),
+        summary: summary(1.0),
+    };
+    for summaries in [vec![sampled], Vec::new()] {
+        let launches = launches.clone();
+        let job = JobReport::new(Records {
+            summaries,
+            launches,
+        })
+        .expect("a report");
+        let found = (
+            job.usage.memory_peak,
+            job.usage.oom_kills,
+            job.usage.written,
+        );
+        assert_eq!(found, (Some(8.0 * GIB), Some(1.0), Some(7.0)));
+        assert!(job.advice.contains("memory"), "{}", job.advice);
+    }
+}

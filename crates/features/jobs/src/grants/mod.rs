@@ -190,7 +190,11 @@ impl Grants {
                         .ok();
                 })
             }
-            PartStep::Renew | PartStep::Ready | PartStep::Detach => {
+            PartStep::Ready => self.change(|table, at| {
+                table.set_ready(&key);
+                table.renew(at, &launch, pid)
+            }),
+            PartStep::Renew | PartStep::Detach => {
                 self.change(|table, at| table.renew(at, &launch, pid))
             }
             PartStep::Withdraw => match self.change(|table, at| table.withdraw(at, &key)) {
@@ -198,7 +202,7 @@ impl Grants {
                 false => Err(Error::Conflict("the job may have started".into())),
             },
             PartStep::Abort => {
-                if self.change(|table, _| table.abort(&key)) {
+                if self.change(|table, _| !table.has_replaced(&launch) && table.abort(&key)) {
                     self.cancellations.send_replace(());
                 }
                 self.journal.save(Survive::Crash).await

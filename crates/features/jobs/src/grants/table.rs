@@ -68,6 +68,11 @@ pub(super) struct Part {
     is_cancelled: bool,
     /// Whether it must end, because the job has failed on another node.
     is_aborted: bool,
+    /// Whether its client was about to start all parts.
+    #[serde(skip)]
+    is_ready: bool,
+    /// Whether that client then fell silent before it started this one. The others would wait for it for ever.
+    is_deserted: bool,
     #[serde(skip)]
     expiry: Instant,
     #[serde(skip)]
@@ -120,7 +125,7 @@ impl Part {
     pub(super) fn ends_others(&self) -> bool {
         let mut outcome = self.launch.outcome.iter();
         self.launch.terms.coupled
-            && self.stage() == Stage::Supervised
+            && (self.stage() == Stage::Supervised || self.is_deserted)
             && outcome.any(JobOutcome::ends_other_parts)
     }
 
@@ -329,6 +334,20 @@ impl Table {
         Ok(())
     }
 
+    /// Notes that a job's client is about to start its parts.
+    pub(super) fn set_ready(&mut self, key: &str) {
+        if let Some(part) = self.active.get_mut(key) {
+            part.is_ready = true;
+        }
+    }
+
+    /// Returns whether `failed`, the record of another node, is of a part that has been replaced without knowing it.
+    pub(super) fn has_replaced(&self, failed: &Launch) -> bool {
+        let own = self.active.get(&key(failed));
+        failed.has_ending(JobEnding::NotStarted)
+            && own.is_some_and(|own| own.launch.nodes != failed.nodes)
+    }
+
     /// Takes the outcome that a job's client reports. A supervisor knows better, so the client can only cancel its job.
     pub(super) fn release(
         &mut self,
@@ -510,6 +529,9 @@ impl Table {
                 probes.push((key.clone(), Probe::Supervisor(process.clone(), group)));
             } else if part.stage() == Stage::Unsupervised {
                 expired.push((key.clone(), JobOutcome::lost("its client stopped")));
+            } else if part.is_ready && part.launch.terms.coupled {
+                part.is_deserted = true;
+                expired.push((key.clone(), JobOutcome::not_started("its client stopped")));
             } else {
                 expired.push((key.clone(), JobOutcome::moved()));
             }

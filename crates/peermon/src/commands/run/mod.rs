@@ -109,6 +109,9 @@ pub(crate) struct Args {
         conflicts_with = "no_job"
     )]
     time: Option<u32>,
+    /// Kill the job if it uses more memory than --mem. Nodes that cannot enforce that are left out
+    #[arg(long, requires = "mem", conflicts_with = "no_job")]
+    enforce_mem: bool,
     /// Send yourself the job's outcome and usage when it ends, through the receivers that are open to jobs
     #[arg(long, conflicts_with = "no_job")]
     notify: bool,
@@ -237,6 +240,7 @@ impl Args {
             coupled: count > 1 && is_together && !self.keep_going && !self.no_job,
             detached: self.detach,
             notify: self.notify,
+            enforces_memory: self.enforce_mem,
         }
     }
 

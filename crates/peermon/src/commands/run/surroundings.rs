@@ -28,6 +28,11 @@ pub(super) fn capture(args: &Args) -> Result<Spec, Failure> {
             Vec::new()
         },
         time_limit: args.terms().limit(),
+        memory_max: args
+            .query()
+            .mem
+            .filter(|_| args.enforce_mem)
+            .map(|bytes| bytes as u64),
         ..Spec::default()
     })
 }
@@ -77,7 +82,13 @@ pub(super) fn scope(args: &Args, spec: &Spec) -> JobScope {
         login: digest("login", (&args.ssh_option, args.addresses, credentials)),
         place: digest(
             "place",
-            (&spec.directory, &spec.limits, args.detach, output),
+            (
+                &spec.directory,
+                &spec.limits,
+                args.detach,
+                output,
+                args.enforce_mem,
+            ),
         ),
     }
 }

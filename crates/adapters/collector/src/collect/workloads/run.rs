@@ -1,7 +1,10 @@
-//! Measures the jobs of `peermon run`, which have no cgroup.
+//! Measures the jobs of `peermon run`.
 //!
-//! A job is its supervisor and that process's descendants. The supervisor adopts the orphans among them.
+//! A job is its supervisor and that process's descendants. The supervisor adopts the orphans among them. If the job has
+//! a cgroup of its own, that adds its pressure, I/O and OOM kills. Its memory is still that of its processes, because the
+//! cgroup's includes the page cache, which a node can give to other jobs.
 
+use super::cgroup::{Hierarchy, Reader};
 use super::{GpuJob, Members, Reading, Report};
 use crate::limits::FILE_BYTES_MAX;
 use crate::process_info::ProcessInfo;
@@ -67,6 +70,8 @@ struct Job {
     /// The highest CPU time so far, in clock ticks.
     ticks: u64,
     memory_peak: u64,
+    /// The absolute path of its own cgroup.
+    cgroup: Option<String>,
     has_series: bool,
 }
 
@@ -230,6 +235,7 @@ impl Job {
             exited_ticks: 0,
             ticks: 0,
             memory_peak: 0,
+            cgroup: job_cgroup(root, process.pid),
             has_series: false,
         })
     }
@@ -267,7 +273,7 @@ impl Job {
         self.ticks = self.ticks.max(ticks);
         self.memory_peak = self.memory_peak.max(memory);
 
-        let reading = Reading {
+        let mut reading = Reading {
             cpu_seconds: Some(self.ticks as f64 / root.ticks_per_second()),
             cpu_limit: Some(self.grant.cpus.into()).filter(|cpus| *cpus > 0.0),
             memory: Some(memory),
@@ -276,6 +282,12 @@ impl Job {
             start_time: self.start_time,
             ..Reading::default()
         };
+        if let Some(path) = &self.cgroup {
+            // The cgroup can be gone at any time, and the job's other figures hold without it.
+            let (hierarchy, mut reader) = (Hierarchy::detect(root), Reader::new(root));
+            hierarchy.read_activity(path, &mut reader, &mut reading);
+            reading.oom_kills = hierarchy.kills(path, &mut reader);
+        }
         Report {
             workload: Workload {
                 kind: WorkloadKind::Job,
@@ -306,6 +318,15 @@ impl Stat {
             resident_pages: field(24)?,
         })
     }
+}
+
+/// Returns the cgroup that a supervisor has created beside its own, if it has.
+fn job_cgroup(root: &Root, supervisor: u32) -> Option<String> {
+    let cgroups = ProcessInfo::new(root, supervisor).cgroups();
+    let scope = cgroups
+        .iter()
+        .find_map(|path| path.strip_suffix("/peermon-supervisor"))?;
+    Some(format!("{scope}/peermon-job"))
 }
 
 /// Returns the Unix time of the boot. `/proc/stat` has it too, but only in whole seconds.

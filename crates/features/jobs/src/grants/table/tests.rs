@@ -23,6 +23,8 @@ struct Node {
 enum Step {
     Offer(u8),
     Take(u8),
+    /// The client is about to start all parts of the job.
+    Ready(u8),
     /// The supervisor asks to start, reports that the job runs, or reports its exit status.
     Ask(u8),
     Run(u8),
@@ -129,6 +131,10 @@ impl Node {
         let answer = match step {
             Offer(job) => word(table.offer(&at, &ticket(job), &Node::gpus()).map(drop)),
             Take(job) => word(table.take(&at, launch(job), Some(report(job).attempt))),
+            Ready(job) => {
+                table.set_ready(&key(&launch(job)));
+                String::new()
+            }
             Ask(job) => verdict(table.handle_report(&at, &report(job), 1000)),
             Run(job) => verdict(table.handle_report(&at, &running(job, None), 1000)),
             Exit(job, status) => {
@@ -333,6 +339,12 @@ fn failure_ends_the_other_parts_also_across_restarts() {
     assert_eq!(aborts(&[Ask(1), Exit(1, 3)]), 1);
     assert_eq!(aborts(&[Ask(1), Exit(1, 3), Restart]), 2);
     assert_eq!(aborts(&[Ask(1), Reboot]), 1);
+
+    // A client that stops while it starts the parts may have started some.
+    let silence = Wait(LONG, Sighting::Absent);
+    assert_eq!(aborts(&[silence]), 0);
+    assert_eq!(aborts(&[Ready(1), silence]), 1);
+    assert_eq!(aborts(&[Ready(1), silence, Restart]), 2);
 }
 
 fn step() -> impl Strategy<Value = Step> {
