@@ -304,6 +304,7 @@ collectors! {
     arp.with_interval(limits::KERNEL_TABLES_INTERVAL),
     udp_queues.with_interval(limits::KERNEL_TABLES_INTERVAL),
     nfs.with_interval(limits::KERNEL_TABLES_INTERVAL),
+    mountstats.with_interval(limits::KERNEL_TABLES_INTERVAL),
     schedstat.with_interval(limits::KERNEL_TABLES_INTERVAL),
     entropy.with_interval(limits::KERNEL_TABLES_INTERVAL),
     os.with_interval(limits::HARDWARE_INTERVAL),

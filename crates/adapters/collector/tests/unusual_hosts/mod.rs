@@ -1,5 +1,6 @@
 //! Tests of containers, faulty devices, very large hosts, old kernels and other architectures.
 
+mod nfs;
 mod workloads;
 
 use crate::select::Select;
