@@ -82,6 +82,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "fnv",
     "foldhash",
     "futures-core",
+    "futures-util",
     "gotmpl",
     "ipnet",
     "itoa",

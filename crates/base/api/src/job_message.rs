@@ -27,6 +27,8 @@ pub struct JobMessage {
     pub usage: String,
     /// What its owner should change.
     pub advice: String,
+    /// What slowed or killed it, with one cause on each line. Empty if none was found in time.
+    pub cause: String,
 }
 
 impl Call for JobMessage {

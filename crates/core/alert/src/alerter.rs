@@ -608,6 +608,11 @@ impl Alerter {
             .list(&self.view_inputs.view(snapshot), &self.rules, is_local)
     }
 
+    /// Lists the firing alerts about which this node is about to send a message, once for each receiver.
+    pub fn unsent(&self) -> impl Iterator<Item = &Arc<peermon_api::Alert>> {
+        self.delivery.unsent()
+    }
+
     /// If this node has just started or resumed, it must learn what the other senders have sent before it sends, or it
     /// could repeat their messages. It also waits if its wall clock is slow and about to be corrected.
     fn may_send(&self, view: &View<'_>) -> bool {

@@ -58,6 +58,7 @@ fn start(cx: &Context) {
     routes::register(cx);
     alertmanager::register(&service);
     job_messages::register(&service);
+    cx.router.peer_call(cx, reporting::journal::serve);
     cx.supervise("alerts", &service, driver::run);
     cx.supervise("deferred mail", &service.deferred_mail, deferred_mail::run);
 }

@@ -1,12 +1,13 @@
 //! Endpoints for API clients, in addition to those in [`peermon_api::history`].
 
-use peermon_api::compare::ComparisonFinding;
 use peermon_api::history::{HistoryGap, HistorySource, QUERY_TIMEOUT, UnansweredNode};
-use peermon_api::{Call, JournalEvent, ProcessesResponse, Role, Route};
-use peermon_model::{NodeId, Timestamp, Unit};
+use peermon_api::{Call, ProcessesResponse, Role, Route};
+use peermon_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
+
+pub use peermon_why::api::{Explanation, Period, ProgramUsage, Resource, ResourceReport, WhyQuery};
 
 /// The field in a stored event's data that names the node that recorded it, if that is not the
 /// node that it concerns.
@@ -242,145 +243,4 @@ pub struct UserTotals {
     pub memory_max: f64,
     /// The number of nodes on which the user ran processes.
     pub nodes: u32,
-}
-
-/// Explains why a node is slow or has stopped, from its history.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct WhyQuery {
-    /// The node's name or ID. Defaults to the local node.
-    pub node: Option<String>,
-    /// The time to examine, in Unix seconds. Defaults to now, unless a period is given.
-    pub at: Option<Timestamp>,
-    /// The start of a period whose worst moment is examined, in Unix seconds.
-    pub from: Option<Timestamp>,
-    /// Its end in Unix seconds. Defaults to now.
-    pub to: Option<Timestamp>,
-    /// Its length in seconds, instead of `from`.
-    pub last: Option<f64>,
-}
-
-impl Call for WhyQuery {
-    type Response = Explanation;
-    const ROUTE: Route = Route::query("why").timeout(QUERY_TIMEOUT);
-}
-
-/// What limited a node at one time, and the evidence.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct Explanation {
-    /// The node's name.
-    pub node: String,
-    /// The time that was examined, in Unix seconds. For a stopped node, that of its last data.
-    pub time: Timestamp,
-    /// Whether the present was examined.
-    #[serde(default)]
-    pub is_now: bool,
-    /// The answer, in one to five short lines.
-    pub summary: Vec<String>,
-    /// The period without data that includes the requested time, if the node had stopped.
-    pub outage: Option<Period>,
-    /// Whether no running node has its history for the examined time. It may then have stopped earlier.
-    #[serde(default)]
-    pub is_unknown: bool,
-    /// The resources that have data. Saturated ones come first, starting with the likeliest cause.
-    pub resources: Vec<ResourceReport>,
-    /// Nearby events and alerts, oldest first.
-    pub events: Vec<JournalEvent>,
-    /// The node's last kernel warnings of that time, oldest first.
-    #[serde(default)]
-    pub kernel_warnings: Vec<JournalEvent>,
-    /// How it differed from similar nodes. Null if they could not be compared.
-    #[serde(default)]
-    pub differences: Option<Vec<ComparisonFinding>>,
-    /// The stores that could not be read.
-    pub unanswered: Vec<UnansweredNode>,
-    /// The period for which the history lacks samples, if the answer reaches into one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gap: Option<HistoryGap>,
-}
-
-/// A period that may not have ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Period {
-    /// The start in Unix seconds.
-    pub since: Timestamp,
-    /// The end in Unix seconds, or null if the period continued.
-    pub until: Option<Timestamp>,
-}
-
-/// Something that a node can run short of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Resource {
-    /// CPU time.
-    Cpu,
-    /// Memory.
-    Memory,
-    /// Disk throughput.
-    Disk,
-    /// Space in a file system.
-    Space,
-    /// Network bandwidth.
-    Network,
-    /// GPU time or memory.
-    Gpu,
-    /// The CPU time that a hypervisor grants.
-    Hypervisor,
-}
-
-/// The state of one resource, and who used it.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct ResourceReport {
-    /// The resource.
-    pub resource: Resource,
-    /// When it was last saturated, if that was within 15 minutes of the examined time.
-    pub saturated: Option<Period>,
-    /// The measurements. If the resource was saturated, the first one shows that.
-    pub signals: Vec<ResourceSignal>,
-    /// The unit of `usage` and `before`. A count is a number of CPUs.
-    pub unit: Unit,
-    /// The programs that used it, starting with the likeliest cause.
-    pub processes: Vec<ProgramUsage>,
-    /// The users who used it, highest usage first.
-    pub users: Vec<UserShare>,
-}
-
-/// A measurement of a resource, as a ratio from 0 to 1.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct ResourceSignal {
-    /// What was measured, such as `CPU usage`.
-    pub name: String,
-    /// The mean of the last 30 s of the saturation, or else before the examined time.
-    pub value: f64,
-    /// The median of the preceding day without the saturation, or null if there is too little data.
-    pub usual: Option<f64>,
-    /// The value from which the resource counts as saturated.
-    pub threshold: f64,
-}
-
-/// The usage of a resource by the top processes that share a command name, user and workload.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct ProgramUsage {
-    /// The command name, or null if the node hides it.
-    pub command: Option<String>,
-    /// The owner, or null if the node hides it.
-    pub user: Option<String>,
-    /// The job, service, container or virtual machine that the processes are part of.
-    #[serde(default)]
-    pub workload: Option<peermon_model::Workload>,
-    /// The process IDs.
-    pub pids: Vec<u32>,
-    /// Their total usage.
-    pub usage: f64,
-    /// The program's usage before the saturation, or null if it was not a top process then.
-    pub before: Option<f64>,
-}
-
-/// The usage of a resource by all processes of one user.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct UserShare {
-    /// The user's name.
-    pub user: String,
-    /// The total usage.
-    pub usage: f64,
 }

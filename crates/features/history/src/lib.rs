@@ -24,6 +24,7 @@ use peermon_model::names::{self, JOB, NAME_LABEL, NODE_JOB, PUSHED_BY};
 use peermon_model::{Extension, MatchOperator, Selector, Timestamp};
 use peermon_runtime::{Context, Feature};
 use peermon_timeseries::Bucket;
+use peermon_why::{seconds, timestamp};
 use recording::holdings::Held;
 use recording::{gaps, recorder, renames};
 use std::ops::Range;
@@ -71,18 +72,9 @@ fn start(cx: &Context) {
     }
 }
 
-/// Converts to Unix seconds, rounding down.
-fn seconds(time: Timestamp) -> i64 {
-    time.0.div_euclid(1_000_000)
-}
-
 /// Converts the bound of a range to Unix seconds, rounding up.
 fn ceil_seconds(time: Timestamp) -> i64 {
     seconds(Timestamp(time.0.saturating_add(999_999)))
-}
-
-fn timestamp(seconds: i64) -> Timestamp {
-    Timestamp(seconds.saturating_mul(1_000_000))
 }
 
 /// Converts a range of Unix seconds.
@@ -102,11 +94,17 @@ fn long_name(name: &str) -> &str {
 
 /// Selects the host's own series of a metric, and none that a source or a user gave that name.
 fn host_selector(name: &str) -> Selector {
+    host_selector_with(name, None)
+}
+
+/// Like [`host_selector`], for the series that also have the name and value of `label`.
+fn host_selector_with(name: &str, label: Option<(&str, &str)>) -> Selector {
     let labels = [
         (NAME_LABEL, long_name(name)),
         (JOB, NODE_JOB),
         (PUSHED_BY, ""),
     ];
-    Selector::from_matchers(labels.map(|(label, value)| (label, MatchOperator::Equal, value)))
+    let matchers = labels.into_iter().chain(label);
+    Selector::from_matchers(matchers.map(|(label, value)| (label, MatchOperator::Equal, value)))
         .expect("built-in selectors are valid")
 }

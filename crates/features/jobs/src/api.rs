@@ -12,9 +12,27 @@ use std::time::Duration;
 use utoipa::ToSchema;
 
 pub use peermon_job_report::{
-    JobEnding, JobGpu, JobNode, JobOrder, JobOutcome, JobPart, JobReport, JobRequest, JobSetback,
-    JobState, JobTerms, JobTimeline, JobTotals, JobUsage, Launch, UserAllocation,
+    FinalUsage, JobEnding, JobGpu, JobNode, JobOrder, JobOutcome, JobPart, JobReport, JobRequest,
+    JobSetback, JobState, JobTerms, JobTimeline, JobTotals, JobUsage, Launch, UserAllocation,
 };
+pub use peermon_why::api::{JobCause, JobCauseKind, JobExplanation};
+
+/// Names what slowed or killed a job: a neighbour, a file server, its hardware, a lack of memory or a crash.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExplainJob {
+    /// A Slurm job ID, or the ID that `peermon run` printed.
+    pub id: String,
+    /// Considers only the jobs of this user. Without it, the caller's own job comes first.
+    pub user: Option<String>,
+    /// Considers only the jobs that started before this time, in Unix seconds.
+    pub before: Option<Timestamp>,
+}
+
+impl Call for ExplainJob {
+    type Response = JobExplanation;
+    const ROUTE: Route = Route::query("jobs/why").timeout(QUERY_TIMEOUT);
+}
 
 /// Reports on a running or finished job across its nodes, including nodes that are down.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]

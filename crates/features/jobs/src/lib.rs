@@ -20,6 +20,7 @@ mod record;
 mod recorder;
 mod report;
 mod update;
+mod why;
 
 pub use record::summary_event;
 
@@ -94,6 +95,7 @@ fn start(cx: &Context) {
     cancel::register(&jobs);
     list::register(&jobs);
     report::register(&jobs);
+    cx.router.call(&jobs, why::serve);
     cx.supervise("job messages", &(messages, jobs), |(messages, jobs)| {
         messages.run(jobs)
     });

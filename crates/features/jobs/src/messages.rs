@@ -7,7 +7,7 @@
 use crate::api::GetJob;
 use crate::journal::Journal;
 use crate::launch::{key, key_of};
-use crate::{Jobs, report};
+use crate::{Jobs, report, why};
 use parking_lot::Mutex;
 use peermon_api::job_message::JobMessage;
 use peermon_api::{Caller, Error};
@@ -16,14 +16,19 @@ use peermon_model::{Backoff, Instant, Timestamp};
 use peermon_runtime::{Context, NodeSelector, now};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
 /// The journal in the state directory.
 const FILE: &str = "job-messages.jsonl";
-/// The first pause lets the job's last measurement arrive.
+/// The time from a job's end to the start of its diagnosis, and from then to its message. Together they let its last
+/// measurement arrive. The message has the diagnosis only if that is ready.
+const DIAGNOSIS_DELAY: Duration = Duration::from_secs(1);
+const DIAGNOSIS_TIME: Duration = Duration::from_secs(2);
+/// The diagnoses that run at a time. If a whole sweep ends at once, some of its messages have none.
+const DIAGNOSES_MAX: usize = 8;
 const PAUSES: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_mins(5));
 /// The time after a job's end for which its message is tried, and remembered.
 const AGE_MAX: Duration = Duration::from_hours(7 * 24);
@@ -40,6 +45,7 @@ pub(crate) struct Messages {
     /// By [`key`].
     entries: Arc<Mutex<BTreeMap<String, Entry>>>,
     has_news: Arc<Notify>,
+    diagnoses: Arc<Semaphore>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -51,6 +57,9 @@ struct Entry {
     /// The text, once the whole job has ended.
     #[serde(skip)]
     message: Option<Box<JobMessage>>,
+    /// Present once the diagnosis has begun.
+    #[serde(skip)]
+    diagnosis: Option<Arc<OnceLock<String>>>,
     #[serde(skip)]
     due: Instant,
     #[serde(skip, default = "pauses")]
@@ -79,6 +88,7 @@ impl Messages {
             journal,
             entries: Arc::new(Mutex::new(entries.collect())),
             has_news: Arc::default(),
+            diagnoses: Semaphore::new(DIAGNOSES_MAX).into(),
         }
     }
 
@@ -95,15 +105,15 @@ impl Messages {
             return self.cx.count("jobs.dropped.messages", 1);
         }
 
-        let mut pauses = PAUSES;
         let entry = Entry {
             id: launch.id.clone(),
             user: launch.user.clone(),
             ended: launch.end,
             is_sent: false,
             message: None,
-            due: self.cx.host.now() + pauses.next_delay(),
-            pauses,
+            diagnosis: None,
+            due: self.cx.host.now() + DIAGNOSIS_DELAY,
+            pauses: PAUSES,
         };
         self.journal.set(entry.key(), &entry);
         entries.insert(entry.key(), entry);
@@ -123,17 +133,56 @@ impl Messages {
                 continue;
             }
 
-            match send(&jobs, &mut entry).await {
-                Ok(()) => {
-                    entry.is_sent = true;
-                    entry.message = None;
-                    self.journal.set(entry.key(), &entry);
-                }
-                Err(error) => tracing::debug!(job = entry.id, %error, "its message must wait"),
-            }
-            entry.due = self.cx.host.now() + entry.pauses.next_delay();
+            let step = match entry.diagnosis {
+                None => self.diagnose(&jobs, &mut entry).await,
+                Some(_) => self.send(&jobs, &mut entry).await,
+            };
+            let pause = step.map_or_else(
+                |error| {
+                    tracing::debug!(job = entry.id, %error, "its message must wait");
+                    entry.pauses.next_delay()
+                },
+                |()| DIAGNOSIS_TIME,
+            );
+            entry.due = self.cx.host.now() + pause;
             self.entries.lock().insert(entry.key(), entry);
         }
+    }
+
+    /// Starts the diagnosis in the background, if the whole job has ended.
+    async fn diagnose(&self, jobs: &Jobs, entry: &mut Entry) -> Result<(), Error> {
+        let job = ended_job(jobs, entry).await?;
+        let text = Arc::clone(entry.diagnosis.insert(Arc::default()));
+        let Ok(permit) = Arc::clone(&self.diagnoses).try_acquire_owned() else {
+            return Ok(());
+        };
+        let jobs = jobs.clone();
+        self.cx.spawn(async move {
+            match why::explain(&jobs, Caller::DAEMON, &job).await {
+                Ok(found) if found.causes.is_empty() => {}
+                Ok(found) => drop(text.set(found.summary.join("\n"))),
+                Err(error) => tracing::debug!(job = job.id, %error, "its message has no diagnosis"),
+            }
+            drop(permit);
+        });
+        Ok(())
+    }
+
+    async fn send(&self, jobs: &Jobs, entry: &mut Entry) -> Result<(), Error> {
+        let mut message = match entry.message.take() {
+            Some(message) => message,
+            None => compose(&ended_job(jobs, entry).await?).into(),
+        };
+        let diagnosis = entry.diagnosis.as_ref().and_then(|text| text.get());
+        message.cause = diagnosis.cloned().unwrap_or_default();
+        let message = entry.message.insert(message);
+        jobs.cx.peer_call(jobs.cx.host.id(), &**message).await?;
+
+        entry.is_sent = true;
+        entry.message = None;
+        entry.diagnosis = None;
+        self.journal.set(entry.key(), entry);
+        Ok(())
     }
 
     /// Forgets the old messages, and returns the one that is due first.
@@ -170,21 +219,19 @@ fn is_writer(launch: &Launch, node: &str) -> bool {
         .all(|name| name != node)
 }
 
-async fn send(jobs: &Jobs, entry: &mut Entry) -> Result<(), Error> {
-    if entry.message.is_none() {
-        let request = GetJob {
-            id: entry.id.clone(),
-            user: Some(entry.user.clone()),
-            before: None,
-        };
-        let job = report::gather(jobs.clone(), Caller::DAEMON, request)
-            .await?
-            .job;
-        entry.message = (!job.state.is_active()).then(|| compose(&job).into());
+async fn ended_job(jobs: &Jobs, entry: &Entry) -> Result<JobReport, Error> {
+    let request = GetJob {
+        id: entry.id.clone(),
+        user: Some(entry.user.clone()),
+        before: None,
+    };
+    let job = report::gather(jobs.clone(), Caller::DAEMON, request)
+        .await?
+        .job;
+    match job.state.is_active() {
+        true => Err(Error::Conflict("other parts may still run".into())),
+        false => Ok(job),
     }
-    let message = entry.message.as_deref();
-    let message = message.ok_or_else(|| Error::Conflict("other parts may still run".into()))?;
-    jobs.cx.peer_call(jobs.cx.host.id(), message).await
 }
 
 fn compose(job: &JobReport) -> JobMessage {
@@ -213,6 +260,7 @@ fn compose(job: &JobReport) -> JobMessage {
         outcome,
         usage: usage.join("\n"),
         advice,
+        cause: String::new(),
     }
 }
 

@@ -4,7 +4,7 @@ use crate::Jobs;
 use crate::api::{GetJob, JobResponse, ListWaiting};
 use crate::record::{self, Record};
 use futures_util::{StreamExt, stream};
-use peermon_api::compare::{Compare, JobExtent, LocateJob};
+use peermon_api::compare::{Compare, Comparison, JobExtent, LocateJob};
 use peermon_api::hardware::WORKLOAD_GPU_ERROR;
 use peermon_api::history::{JOB_EVENTS, StoredEvents, StoredEventsQuery, UnansweredNode};
 use peermon_api::{Call, Caller, Error, Route};
@@ -110,13 +110,31 @@ async fn serve(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobRespons
         response.waiting = waiting.find(|other| other.id == job.id && other.user == job.user);
         return Ok(response);
     }
-    let gpus = job.usage.gpus.unwrap_or(0.0) as usize;
-    if gpus > 0 {
+    if job.usage.gpus >= Some(1.0) {
         let errors = gpu_errors(&jobs, caller.clone(), job).await;
         response.warnings.extend(errors);
     }
+    match compare(&jobs, caller, job).await {
+        Ok(comparison) => {
+            response.differences = comparison.findings;
+            response.warnings.extend(comparison.warnings);
+        }
+        Err(error) => response
+            .warnings
+            .push(format!("cannot compare the job's nodes: {error}")),
+    }
+    Ok(response)
+}
+
+/// Finds the nodes of a job that differ from its others. A small or short job has none.
+pub(crate) async fn compare(
+    jobs: &Jobs,
+    caller: Caller,
+    job: &JobReport,
+) -> Result<Comparison, Error> {
+    let gpus = job.usage.gpus.unwrap_or(0.0) as usize;
     if job.nodes.len().max(gpus) < COMPARED_MIN || job.seconds() < COMPARED_SECONDS_MIN {
-        return Ok(response);
+        return Ok(Comparison::default());
     }
 
     let extent = extent(job);
@@ -128,16 +146,7 @@ async fn serve(jobs: Jobs, caller: Caller, request: GetJob) -> Result<JobRespons
         timeout: Some(COMPARE_SECONDS),
         ..Compare::default()
     };
-    match jobs.cx.call_as(caller, &request).await {
-        Ok(comparison) => {
-            response.differences = comparison.findings;
-            response.warnings.extend(comparison.warnings);
-        }
-        Err(error) => response
-            .warnings
-            .push(format!("cannot compare the job's nodes: {error}")),
-    }
-    Ok(response)
+    jobs.cx.call_as(caller, &request).await
 }
 
 /// Returns a warning for each of the last GPU errors that a job caused.

@@ -1,6 +1,7 @@
 //! `peermon why` with real processes that saturate the CPUs, the memory and a disk.
 
 mod compare;
+mod messages;
 
 use anyhow::{Result, ensure};
 use peermon_history::api::{Explanation, Resource};
@@ -55,7 +56,7 @@ struct Cgroups(Vec<PathBuf>);
 
 impl Cgroups {
     /// Creates them as close to this process's own cgroups as possible, to stay within its limits.
-    fn new() -> Option<Cgroups> {
+    fn new(name: &str) -> Option<Cgroups> {
         let membership = fs::read_to_string("/proc/self/cgroup").ok()?;
         let own = |controller: &str| {
             let marker = format!(":{controller}:/");
@@ -75,7 +76,7 @@ impl Cgroups {
 
         let mut cgroups = Cgroups(Vec::new());
         for parent in parents {
-            let path = parent.join(format!("peermon-why-{}", std::process::id()));
+            let path = parent.join(format!("peermon-why-{name}-{}", std::process::id()));
             fs::create_dir(&path).ok()?;
             cgroups.0.push(path);
         }
@@ -161,7 +162,7 @@ fn names_the_cpu_hog_memory_hog_and_disk_writer_also_after_a_crash() -> Result<(
         .output()?
         .status
         .success();
-    let Some(cgroups) = Cgroups::new().filter(|_| is_supported) else {
+    let Some(cgroups) = Cgroups::new("hogs").filter(|_| is_supported) else {
         skip("needs root, memory and I/O cgroups, a loop device, and I/O accounting and pressure");
         return Ok(());
     };

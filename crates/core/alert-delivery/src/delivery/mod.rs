@@ -560,6 +560,11 @@ impl Delivery {
         listing::list(self, view, rules, is_local)
     }
 
+    /// Lists the firing alerts about which this node is about to send a message, once for each receiver.
+    pub fn unsent(&self) -> impl Iterator<Item = &std::sync::Arc<peermon_api::Alert>> {
+        self.notifiers.values().flat_map(Notifier::unsent)
+    }
+
     /// Returns the state of the receivers to which this node sends.
     pub fn receivers(&self, now: Instant) -> BTreeMap<String, ReceiverStatus> {
         let notifiers = self

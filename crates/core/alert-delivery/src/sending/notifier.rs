@@ -146,6 +146,14 @@ impl Notifier {
         (self.pace.is_failing() || is_waiting) && self.path.is_open(view)
     }
 
+    pub(crate) fn unsent(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        let notices = self.outbox.iter().flat_map(|(_, due)| &due.notices);
+        let episodes = notices.map(|notice| &notice.episode);
+        episodes
+            .filter(|episode| episode.is_open())
+            .map(|episode| &episode.alert)
+    }
+
     pub(crate) fn has_attempt(&self, attempt: AttemptId) -> bool {
         self.attempts.contains_key(&attempt)
     }

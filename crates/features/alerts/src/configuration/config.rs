@@ -2,7 +2,7 @@
 
 use crate::notify::Error;
 use peermon_options::options;
-use peermon_options::syntax::{List, Parsed, Syntax, TableOf};
+use peermon_options::syntax::{Boolean, List, Parsed, Syntax, TableOf};
 use peermon_runtime::Context;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,6 +34,13 @@ options! {
         /// Prometheus does. Administrators always may.
         #[serde(with = "List::<Parsed<String>, 64>")]
         senders: Vec<String> = Vec::new(), Reload;
+
+        /// Add the last ten journal lines of a unit that has failed on this node to the message about it.
+        ///
+        /// Logs can hold secrets, and all receivers of the alert get them. The packaged daemon also needs the drop-in
+        /// system-logs.
+        #[serde(with = "Boolean")]
+        journal: bool = false, Reload;
     }
 }
 
@@ -51,6 +58,11 @@ pub(crate) fn is_sender(cx: &Context, token: &str) -> bool {
         .senders
         .iter()
         .any(|name| name == token)
+}
+
+/// Returns whether messages may quote this node's journal.
+pub(crate) fn sends_journal(cx: &Context) -> bool {
+    cx.config::<Config>(KEY).journal
 }
 
 /// Reads a secret. It is not cached, so the file can be replaced at any time.

@@ -3,6 +3,7 @@
 //! The daemons choose all its labels. What a user writes, such as the job's name, is only in its texts, so that it cannot
 //! change who gets the message.
 
+use crate::notify::message::CAUSE;
 use peermon_alert::{Notification, NotifiedAlert, Routing};
 use peermon_api::job_message::JobMessage;
 use peermon_api::{Alert, AlertSeverity, AlertState};
@@ -36,6 +37,7 @@ pub(crate) fn notification(receiver: &str, job: &JobMessage, base_url: &str) -> 
     let annotations = [
         ("summary", &job.title),
         ("outcome", &job.outcome),
+        (CAUSE, &job.cause),
         ("usage", &job.usage),
     ];
     let annotations = annotations.into_iter().filter(|(_, text)| !text.is_empty());

@@ -10,6 +10,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use url::form_urlencoded::byte_serialize;
 
+/// The annotations that a sender adds: the start of a diagnosis, the address of all of it, and a unit's last log lines.
+pub(crate) const CAUSE: &str = "likely_cause";
+pub(crate) const DIAGNOSIS_URL: &str = "diagnosis_url";
+pub(crate) const JOURNAL: &str = "journal";
 /// Alerts described in a message for people. The subject still names all nodes.
 const DETAILS_MAX: usize = 10;
 /// The length of each value in a message that is too long, so that one alert cannot take the room of all others.

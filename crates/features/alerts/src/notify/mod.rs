@@ -21,7 +21,7 @@ mod heartbeat;
 pub(crate) mod job_message;
 mod kind;
 mod limit;
-mod message;
+pub(crate) mod message;
 mod msteams;
 mod ntfy;
 mod options;

@@ -1,6 +1,6 @@
 //! Version 4 of Alertmanager's webhook payload.
 
-use crate::notify::message::{Message, rfc3339, values};
+use crate::notify::message::{CAUSE, DIAGNOSIS_URL, JOURNAL, Message, rfc3339, values};
 use peermon_alert::template::{AlertData, Data};
 use peermon_alert::{CLOSED_BECAUSE, NotifiedAlert};
 use peermon_api::Alert;
@@ -125,7 +125,11 @@ fn alert_data(message: &Message, NotifiedAlert { alert, end, .. }: &NotifiedAler
     let mut annotations = annotations(alert);
     // A site's templates expect only its own annotations, but the default rules have none.
     if message.routed_as.is_some() {
-        let has_own = alert.annotations.keys().any(|name| name != CLOSED_BECAUSE);
+        let added = [CLOSED_BECAUSE, CAUSE, DIAGNOSIS_URL, JOURNAL];
+        let has_own = alert
+            .annotations
+            .keys()
+            .any(|name| !added.contains(&name.as_str()));
         let own = valid_names(&alert.annotations);
         let is_needed = |name: &str| !has_own && matches!(name, "summary" | "description");
         annotations.retain(|name, _| own.contains_key(name) || is_needed(name));

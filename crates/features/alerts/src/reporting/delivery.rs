@@ -5,6 +5,7 @@ use crate::configuration::{config, settings};
 use crate::notify::{
     DeferredMail, Delivery, Error, Integration, MailRefusal, Message, command, job_message,
 };
+use crate::reporting::diagnoses::Diagnoses;
 use crate::reporting::{events, links};
 use peermon_alert::template::Templates;
 use peermon_alert::{AlertAction, Notification, NotifiedAlert, SEND_TIMEOUT, SendOutcome};
@@ -24,13 +25,17 @@ pub(crate) async fn send(
     cx: &Context,
     notification: &Notification,
     waiting_addresses: BTreeSet<String>,
+    diagnoses: Option<&Diagnoses>,
 ) -> Result<Delivery, Error> {
     let name = notification.receiver.clone();
     let receiver = settings::usable_receiver(cx, &name)?;
-    let message = Message {
+    let mut message = Message {
         waiting_addresses,
         ..message(cx, notification.clone(), Some(&receiver))
     };
+    if let Some(diagnoses) = diagnoses {
+        diagnoses.annotate(&mut message);
+    }
 
     let result = in_time(attempt(cx, receiver, &message)).await;
     tracing::debug!(
@@ -135,7 +140,7 @@ pub(crate) async fn send_trial(cx: &Context, receiver: &str) -> Result<Delivery,
     let kind = settings::usable_receiver(cx, receiver)?.kind;
     let trial = trial(cx, receiver, kind);
     if kind != ReceiverKind::Pagerduty {
-        return send(cx, &trial, BTreeSet::new()).await;
+        return send(cx, &trial, BTreeSet::new(), None).await;
     }
 
     // The incident must be resolved even if the caller stops waiting.
@@ -150,7 +155,7 @@ pub(crate) async fn send_trial(cx: &Context, receiver: &str) -> Result<Delivery,
 }
 
 async fn open_and_resolve(cx: &Context, mut trial: Notification) -> Result<Delivery, Error> {
-    let opened = send(cx, &trial, BTreeSet::new()).await;
+    let opened = send(cx, &trial, BTreeSet::new(), None).await;
     match &opened {
         Ok(_) => tokio::time::sleep(TRIAL_INCIDENT).await,
         Err(error) if error.outcome() == SendOutcome::Unconfirmed => {}
@@ -162,7 +167,7 @@ async fn open_and_resolve(cx: &Context, mut trial: Notification) -> Result<Deliv
         notified.end = Some(now());
         notified.sequence += 1;
     }
-    let resolved = send(cx, &trial, BTreeSet::new()).await;
+    let resolved = send(cx, &trial, BTreeSet::new(), None).await;
     opened.and(resolved)
 }
 

@@ -231,6 +231,9 @@ impl Driver {
             }
             peermon_runtime::panic::checkpoint("alerts", "step");
             let outputs = alerter.step(moment);
+            if !self.sends_to.is_empty() {
+                self.service.diagnoses.prepare(cx, alerter);
+            }
             if let dropped @ 1.. = alerter.take_dropped() {
                 cx.count("alerts.dropped.from_peers", dropped as u64);
             }

@@ -5,6 +5,7 @@ use crate::evaluation::expansion::expand;
 use crate::evaluation::reads::{Reads, Sink};
 use crate::evaluation::recording::Recorder;
 use crate::reporting::actions::Actions;
+use crate::reporting::diagnoses::Diagnoses;
 use crate::reporting::events::Fate;
 use crate::reporting::{delivery, events};
 use crate::running::deferred_mail::{self, MailQueue};
@@ -43,6 +44,7 @@ pub(crate) struct Service {
     pub(crate) is_stopping: AtomicBool,
     changed: Notify,
     actions: Actions,
+    pub(crate) diagnoses: Diagnoses,
     reads: Arc<Reads>,
     pub(crate) recorder: Mutex<Recorder>,
     pub(crate) faults: Arc<Mutex<Faults>>,
@@ -61,6 +63,7 @@ impl Service {
             is_stopping: AtomicBool::new(false),
             changed: Notify::new(),
             actions: Actions::new(),
+            diagnoses: Diagnoses::new(),
             reads: Reads::new(),
             recorder: Mutex::default(),
             deferred_mail: Arc::new(MailQueue::load(cx, Arc::clone(&faults))),
@@ -173,7 +176,7 @@ impl Service {
         }
 
         let waiting = self.deferred_mail.addresses(&notification.receiver);
-        let delivery = delivery::send(&self.cx, &notification, waiting);
+        let delivery = delivery::send(&self.cx, &notification, waiting, Some(&self.diagnoses));
         let mut result = panic::catch_async(Box::pin(delivery))
             .await
             .unwrap_or_else(|error| Err(crate::notify::Error::Panicked(error)));

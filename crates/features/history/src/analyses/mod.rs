@@ -10,7 +10,8 @@ use crate::reading::Queries;
 pub(crate) fn register(queries: Queries) {
     let router = queries.cx.router.clone();
     router.call(&queries, report::serve);
-    router.call(&queries, why::serve);
+    router.call(&queries, why::node::serve);
+    router.peer_call(&queries, why::job::serve);
     router.call(&queries, compare::serve);
     router.call(&sql::Engine::new(queries), sql::Engine::serve);
 }

@@ -8,7 +8,6 @@ mod noted;
 pub(crate) mod recorder;
 pub(crate) mod renames;
 pub(crate) mod resumed;
-pub(crate) mod signals;
 pub(crate) mod targets;
 mod thinning;
 mod urgency;

@@ -1,6 +1,5 @@
 //! Feeds this node's samples, events and top processes to the store.
 
-use super::signals::{Capacity, MEMORY_TOTAL};
 use super::thinning::Thinning;
 use super::urgency::Urgency;
 use crate::store::worker::{Append, SAVE_INTERVAL, Worker};
@@ -12,6 +11,7 @@ use peermon_api::hardware::KERNEL_WARNING;
 use peermon_model::{Metric, Point, Principal, Selector, Unit, vitals};
 use peermon_runtime::{Context, Demand, SeriesSpec, now};
 use peermon_storage::{ProcessList, Store};
+use peermon_why::signals::{Capacity, MEMORY_TOTAL};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

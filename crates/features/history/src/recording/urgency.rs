@@ -4,10 +4,10 @@
 //! node sends them only with each sample of `up`. Queries fill a dead node's `up` with zeros from the first
 //! sample that its copies lack, so that one cannot wait for the save.
 
-use super::signals::{Capacity, SIGNALS};
 use crate::long_name;
 use peermon_model::Point;
 use peermon_model::names::UP;
+use peermon_why::signals::{Capacity, SIGNALS};
 
 /// A signal that has risen by this fraction of its threshold counts as trouble, even far below that.
 const RISE: f64 = 0.25;
@@ -16,7 +16,7 @@ const TROUBLE_TICKS: u32 = 10;
 
 /// Watches the host's samples.
 pub(super) struct Urgency {
-    signals: [Signal; SIGNALS.len()],
+    signals: Vec<Signal>,
     /// As of the last tick.
     capacity: Capacity,
     /// How many of the next ticks are sent.
@@ -33,13 +33,15 @@ struct Signal {
 
 impl Urgency {
     pub(super) fn new() -> Urgency {
+        let vitals = SIGNALS.iter().filter(|signal| !signal.is_per_mount());
+        let signals = vitals.map(|signal| Signal {
+            metric: long_name(signal.metric),
+            short_name: signal.metric,
+            threshold: signal.threshold,
+            lowest: None,
+        });
         Urgency {
-            signals: SIGNALS.map(|(_, short_name, _, threshold)| Signal {
-                metric: long_name(short_name),
-                short_name,
-                threshold,
-                lowest: None,
-            }),
+            signals: signals.collect(),
             capacity: Capacity::default(),
             ticks_to_send: 0,
         }
@@ -128,7 +130,8 @@ mod tests {
 
     #[test]
     fn every_sample_that_why_calls_saturated_is_sent() {
-        for (_, metric, _, threshold) in SIGNALS {
+        for signal in SIGNALS.iter().filter(|signal| !signal.is_per_mount()) {
+            let (metric, threshold) = (signal.metric, signal.threshold);
             let value = match metric {
                 "mem.available" => 5.0,
                 _ => threshold,

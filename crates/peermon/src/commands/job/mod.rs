@@ -118,6 +118,13 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         output.json(&response)?;
     } else {
         report::print(&response.job, response.waiting.as_ref(), output)?;
+        if response.job.state != JobState::Waiting {
+            let command = format!(
+                "`peermon why {}` looks for what slowed or killed it.",
+                response.job.id
+            );
+            output.hint(&sanitise(&command))?;
+        }
         if !response.differences.is_empty() {
             output.line("\nNodes that differ from the others:")?;
             super::compare::print_findings(&response.differences, DIFFERENCES_MAX, output)?;

@@ -66,7 +66,10 @@ fn entries(job: &JobReport) -> Vec<(&'static str, String)> {
     let launch = job.launch.as_ref();
     let outcome = launch.and_then(|launch| launch.outcome.as_ref());
     let outcome = outcome.filter(|_| !job.state.is_active());
-    let request = launch.map(|launch| launch.request.to_string());
+    let request = launch.map(|launch| match launch.terms.enforces_memory {
+        true => format!("{}; the memory is enforced", launch.request),
+        false => launch.request.to_string(),
+    });
     let placed = launch.filter(|launch| !launch.nodes.is_empty());
     let nodes = placed.map(|launch| match (launch.node_count, launch.failed) {
         (1, _) | (_, 0) => launch.nodes.clone(),

@@ -1,26 +1,22 @@
-//! Words the answer. It uses durations, because only the client knows its time zone.
+//! Words the answer about a node.
 
-use super::{Capacity, RECENT};
-use crate::api::{Explanation, Period, ProgramUsage, Resource, ResourceReport};
-use peermon_model::{Timestamp, Unit, units};
-
-/// The share of the CPUs or the memory from which a program or user is named as the cause.
-const SHARE_MIN: f64 = 0.1;
-/// The bytes per second from which a program or user is named as the cause of a busy disk.
-const DISK_RATE_MIN: f64 = 100e3;
+use crate::api::{Explanation, Period, Resource, ResourceReport};
+use crate::search::Coverage;
+use crate::words::{self, amount, name, percent};
+use crate::{RECENT, outage, timestamp};
+use peermon_model::Timestamp;
 
 /// What the wording depends on, besides the evidence.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Question {
+pub struct Question {
     /// The time that was asked about.
-    pub(crate) at: Timestamp,
+    pub at: Timestamp,
     /// Whether that time is the present.
-    pub(crate) is_now: bool,
-    /// Whether a whole period was searched, and nothing was saturated in it.
-    pub(crate) is_quiet_period: bool,
-    pub(crate) capacity: Capacity,
+    pub is_now: bool,
+    /// What could have been found, if a whole period was searched and nothing was saturated in it.
+    pub quiet: Option<Coverage>,
     /// The last outage that began before `at`.
-    pub(crate) outage: Option<Period>,
+    pub outage: Option<Period>,
 }
 
 impl Question {
@@ -32,7 +28,7 @@ impl Question {
 
 /// Returns one line each for an outage, the main saturation, its cause, how the node differs from
 /// similar ones, and what else is relevant.
-pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String> {
+pub fn summarise(found: &Explanation, question: &Question) -> Vec<String> {
     if found.is_unknown {
         return unknown(found, question);
     }
@@ -45,7 +41,7 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
     let mut lines = match (saturated.next(), stop) {
         (Some(main), stop) => {
             let condition = condition(found, main, question);
-            let cause = cause(main, question.capacity);
+            let cause = main.cause.clone();
             match stop {
                 Some(stop) => vec![stop, format!("It {condition}"), cause],
                 None => vec![format!("{node} {condition}"), cause],
@@ -68,12 +64,10 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
             )]
         }
         (None, None) => {
-            let period = match question.is_quiet_period {
-                true => "this period".into(),
-                false if question.is_now => format!("the last {} min", RECENT / 60),
-                false => format!("the {} min before that time", RECENT / 60),
-            };
-            let first = format!("Found no cause: no resource of {node} was saturated in {period}.");
+            let first = format!(
+                "Found no cause: no resource of {node} was saturated {}",
+                searched(question)
+            );
             std::iter::once(first).chain(busiest(found)).collect()
         }
     };
@@ -81,9 +75,11 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
     lines.extend(difference.map(|difference| difference.summary.clone()));
 
     let others = saturated.map(|report| {
-        let program = main_program(report, question.capacity);
-        let program = program.map_or_else(String::new, |p| format!(" ({})", name(p)));
-        problem(found, report, question) + &program
+        let culprit = report
+            .culprit
+            .as_ref()
+            .map(|culprit| format!(" ({})", words::short(culprit, node)));
+        problem(report, is_present(found, report, question)) + &culprit.unwrap_or_default()
     });
     let others = others.reduce(|all, next| format!("{all} and {next}"));
     let notes: Vec<_> = others
@@ -95,6 +91,41 @@ pub(crate) fn summarise(found: &Explanation, question: &Question) -> Vec<String>
         .collect();
     lines.extend((!notes.is_empty()).then(|| notes.join(" ")));
     lines
+}
+
+/// Returns [`Explanation::headline`].
+pub fn headline(node: &str, resources: &[ResourceReport]) -> String {
+    match resources.first().filter(|main| main.saturated.is_some()) {
+        Some(main) => format!(
+            "{node} {}{} {}",
+            problem(main, false),
+            evidence(main),
+            main.cause
+        ),
+        None => String::new(),
+    }
+}
+
+/// Returns the end of the sentence which says that nothing was saturated.
+fn searched(question: &Question) -> String {
+    let Some(coverage) = question.quiet else {
+        return match question.is_now {
+            true => format!("in the last {} min.", RECENT / 60),
+            false => format!("in the {} min before that time.", RECENT / 60),
+        };
+    };
+    let length = if coverage.is_by_minute {
+        "for a whole minute "
+    } else {
+        ""
+    };
+    match coverage.unknown_until {
+        Some(time) => format!(
+            "{length}in the last {} of this period. Before that, its history is missing or too coarse to tell.",
+            duration(timestamp(time), question.at)
+        ),
+        None => format!("{length}in this period."),
+    }
 }
 
 fn unknown(found: &Explanation, question: &Question) -> Vec<String> {
@@ -110,14 +141,6 @@ fn unknown(found: &Explanation, question: &Question) -> Vec<String> {
 }
 
 fn stop(found: &Explanation, outage: Period, question: &Question) -> String {
-    let mut events = found.events.iter().filter(|e| e.time >= outage.since);
-    let manner = events.find_map(|event| match event.kind.as_str() {
-        "member.left" => Some(", when its daemon was shut down"),
-        "member.off" => Some(", when it went off"),
-        "member.down" => Some(" without shutting down"),
-        "member.stale" => Some(", when its zone became unreachable"),
-        _ => None,
-    });
     let end = outage.until.map_or_else(String::new, |until| {
         format!(", and was away for {}", duration(outage.since, until))
     });
@@ -125,30 +148,43 @@ fn stop(found: &Explanation, outage: Period, question: &Question) -> String {
         "{} stopped reporting {}{}{end}.",
         found.node,
         question.ago(outage.since),
-        manner.unwrap_or_default()
+        outage::manner(&found.events, outage)
     )
 }
 
-/// Returns a predicate such as `is short of memory`.
-fn problem(found: &Explanation, report: &ResourceReport, question: &Question) -> String {
+fn is_present(found: &Explanation, report: &ResourceReport, question: &Question) -> bool {
     let continues = report.saturated.is_some_and(|p| p.until.is_none());
-    let is_present = question.is_now && found.outage.is_none() && continues;
+    question.is_now && found.outage.is_none() && continues
+}
+
+/// Returns a predicate such as `is short of memory`.
+fn problem(report: &ResourceReport, is_present: bool) -> String {
     let [present, past] = match report.resource {
         Resource::Cpu => ["has saturated CPUs", "had saturated CPUs"],
         Resource::Memory => ["is short of memory", "was short of memory"],
         Resource::Disk => ["has a saturated disk", "had a saturated disk"],
+        Resource::FileServer => ["waits for", "waited for"],
         Resource::Space => ["has a full file system", "had a full file system"],
         Resource::Network => ["has a saturated network", "had a saturated network"],
         Resource::Gpu => ["has a saturated GPU", "had a saturated GPU"],
         Resource::Hypervisor => ["waits for its hypervisor", "waited for its hypervisor"],
     };
-    if is_present { present } else { past }.into()
+    let predicate = if is_present { present } else { past };
+    match report.resource {
+        Resource::FileServer => format!("{predicate} {}", report.mount.as_deref().unwrap_or("I/O")),
+        _ => predicate.into(),
+    }
 }
 
 fn condition(found: &Explanation, report: &ResourceReport, question: &Question) -> String {
-    let mut text = problem(found, report, question);
+    let mut text = problem(report, is_present(found, report, question));
     if let Some(Period { since, until }) = report.saturated {
         text += &match until {
+            Some(until) if until > question.at => format!(
+                " for {}, starting {}",
+                duration(since, until),
+                question.ago(since)
+            ),
             Some(until) => format!(
                 " for {}, until {}",
                 duration(since, until),
@@ -164,78 +200,23 @@ fn condition(found: &Explanation, report: &ResourceReport, question: &Question) 
             None => format!(", starting {}", question.ago(since)),
         };
     }
-    if let Some(signal) = report.signals.first() {
-        text += &format!(": {} {}", signal.name, percent(signal.value));
-        if let Some(usual) = signal.usual {
-            text += &format!(", usually {}", percent(usual));
-        }
-    }
-    text + "."
+    text + &evidence(report)
 }
 
-fn cause(report: &ResourceReport, capacity: Capacity) -> String {
-    if let Some(program) = main_program(report, capacity) {
-        let mut details = match program.pids.as_slice() {
-            [pid] => format!("PID {pid}"),
-            pids => format!("{} processes", pids.len()),
-        };
-        if let Some(user) = &program.user {
-            details += &format!(", user {user}");
-        }
-        let grown = program.before.filter(|old| program.usage > 1.2 * old);
-        return format!(
-            "The likely cause is {}{} ({details}), using {}{}.",
-            program.command.as_deref().unwrap_or("a hidden program"),
-            in_workload(program),
-            amount(report.unit, program.usage),
-            grown.map_or_else(String::new, |old| format!(
-                ", up from {}",
-                amount(report.unit, old)
-            )),
-        );
-    }
-    if let Some(user) = report.users.first()
-        && is_significant(report.resource, user.usage, capacity)
-    {
-        return format!(
-            "No single program stands out, but the processes of {} add up to {}.",
-            user.user,
-            amount(report.unit, user.usage)
-        );
-    }
-
-    match report.resource {
-        Resource::Space => {
-            "`peermon history peermon_filesystem_used_ratio` shows which one, and how fast it grew."
-        }
-        Resource::Network => {
-            "Traffic is not recorded by process; `peermon status --devices` lists links."
-        }
-        Resource::Hypervisor => "The cause is outside this virtual machine; check its host.",
-        Resource::Disk => {
-            "No recorded process accounts for it; the daemon may not see other users' I/O."
-        }
-        _ if report.processes.is_empty() => {
-            "No processes are recorded for that time; `peermon workloads` lists what runs now."
-        }
-        _ => "No recorded process accounts for it; suspect short-lived processes or the kernel.",
-    }
-    .into()
-}
-
-fn main_program(report: &ResourceReport, capacity: Capacity) -> Option<&ProgramUsage> {
-    let mut programs = report.processes.iter();
-    programs.find(|program| is_significant(report.resource, program.usage, capacity))
-}
-
-fn is_significant(resource: Resource, usage: f64, capacity: Capacity) -> bool {
-    usage
-        >= match resource {
-            Resource::Cpu => SHARE_MIN * capacity.cpus.unwrap_or(1.0),
-            Resource::Memory => SHARE_MIN * capacity.memory.unwrap_or(0.0),
-            Resource::Disk => DISK_RATE_MIN,
-            _ => 0.0,
-        }
+/// Returns the end of a sentence about a saturation.
+fn evidence(report: &ResourceReport) -> String {
+    let Some(signal) = report.signals.first() else {
+        return ".".into();
+    };
+    let usual = signal
+        .usual
+        .map(|usual| format!(", usually {}", percent(usual)));
+    format!(
+        ": {} {}{}.",
+        signal.name,
+        percent(signal.value),
+        usual.unwrap_or_default()
+    )
 }
 
 fn busiest(found: &Explanation) -> Option<String> {
@@ -283,33 +264,6 @@ fn kernel_warning(found: &Explanation, question: &Question) -> Option<String> {
     ))
 }
 
-fn name(program: &ProgramUsage) -> String {
-    match (&program.command, program.pids.first()) {
-        (Some(command), _) => format!("{command}{}", in_workload(program)),
-        (None, pid) => format!("PID {}", pid.unwrap_or(&0)),
-    }
-}
-
-fn in_workload(program: &ProgramUsage) -> String {
-    let workload = program.workload.as_ref();
-    workload.map_or_else(String::new, |workload| format!(" in {workload}"))
-}
-
-fn amount(unit: Unit, value: f64) -> String {
-    match unit {
-        Unit::Count => format!("{} CPUs", units::number(value)),
-        _ => units::format(unit, value),
-    }
-}
-
-/// Omits the space before the sign, at which a line could be wrapped.
-fn percent(ratio: f64) -> String {
-    units::percent(ratio).replace(' ', "")
-}
-
 fn duration(from: Timestamp, to: Timestamp) -> String {
-    match to.since(from).as_secs().max(1) {
-        seconds @ ..10 => format!("{seconds} s"),
-        seconds => units::seconds(seconds as f64),
-    }
+    words::duration(to.since(from).as_secs().cast_signed())
 }
