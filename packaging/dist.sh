@@ -35,7 +35,7 @@ licences() {
 
 install_tools() {
     [ -x "$target/zig/bin/pip" ] || python3 -m venv "$target/zig"
-    "$target/zig/bin/pip" install --quiet "${tools[@]}"
+    "$target/zig/bin/pip" install --quiet "${tools[@]}" --requirement packaging/wheel/requirements.txt
     export PATH="$target/zig/bin:$PATH"
 }
 

@@ -6,11 +6,12 @@ umask 022
 
 usage() {
     cat >&2 <<'END'
-Usage: packaging/package.sh [OPTIONS] BINARY DIRECTORY [deb] [rpm] [tar] [image]
+Usage: packaging/package.sh [OPTIONS] BINARY DIRECTORY [deb] [rpm] [tar] [image] [wheel]
 
 Writes the given formats (by default, all) and SHA256SUMS to DIRECTORY. The container image comes
-with a Compose file and a DaemonSet, and needs apt to download its libraries. If BINARY has symbols,
-the packages get a stripped copy, and the symbols go to a .debug file beside them.
+with a Compose file and a DaemonSet, and needs apt to download its libraries. The Python wheel needs
+the tools of packaging/wheel/requirements.txt on PATH. If BINARY has symbols, the packages get a
+stripped copy, and the symbols go to a .debug file beside them.
 
   --release N       Package release, the part after the version [default: 1]
   --generator FILE  A peermon that runs on this machine, if BINARY does not
@@ -36,7 +37,7 @@ done
 [ $# -ge 2 ] || usage
 binary=$(realpath -e "$1") output=$(realpath -m "$2")
 shift 2
-[ $# -gt 0 ] || set -- deb rpm tar image
+[ $# -gt 0 ] || set -- deb rpm tar image wheel
 
 here=$(dirname "$(realpath "$0")")
 generator=$(realpath -e "${generator:-$binary}")
@@ -67,7 +68,14 @@ split_symbols() {
     binary=$work/peermon
 }
 
-# Installs the files that all formats have under a prefix such as /usr.
+# Copies the Python client to DIRECTORY/peermon, without the bytecode that tests leave.
+copy_python_client() { # DIRECTORY
+    mkdir -p "$1"
+    tar --create --exclude __pycache__ --directory "$here/../clients/python" peermon |
+        tar --extract --no-same-owner --no-same-permissions --directory "$1"
+}
+
+# Installs the files that the .deb, the .rpm and the tarball have under a prefix such as /usr.
 stage() { # PREFIX ZSH_DIRECTORY
     local share=$1/share
     install -D -m 755 "$binary" "$1/bin/peermon"
@@ -149,6 +157,42 @@ build_image() {
     for file in compose.yaml daemonset.yaml; do
         sed "s/@VERSION@/$tag/" "$here/container/$file" >"$output/peermon-$file"
     done
+}
+
+# Prints the version as Python spells it, such as 1.2.0rc1 for 1.2.0-rc.1.
+pep440_version() {
+    local -A phases=([alpha]=a [beta]=b [rc]=rc [dev]=.dev)
+    if [[ $version =~ ^[0-9.]+$ ]]; then
+        echo "$version"
+    elif [[ $version =~ ^([0-9.]+)~(alpha|beta|rc|dev)\.?([0-9]*)$ ]]; then
+        echo "${BASH_REMATCH[1]}${phases[${BASH_REMATCH[2]}]}${BASH_REMATCH[3]:-0}"
+    else
+        echo "error: a wheel cannot have the version ${version/\~/-}" >&2
+        echo "hint: name a pre-release alpha, beta, rc or dev, as in 1.2.0-rc.1" >&2
+        exit 1
+    fi
+}
+
+build_wheel() {
+    local root=$work/wheel python_version glibc
+    if ! command -v hatchling >/dev/null || ! command -v wheel >/dev/null; then
+        echo "error: hatchling or wheel not found" >&2
+        echo "hint: in a virtual environment, run  pip install -r $here/wheel/requirements.txt" >&2
+        exit 1
+    fi
+    python_version=$(pep440_version)
+    glibc=$("$here/check-glibc.sh" "$binary")
+
+    copy_python_client "$root"
+    install -D -m 755 "$binary" "$root/bin/peermon"
+    install -m 644 -t "$root" "$here"/../{clients/python/README.md,LICENSE-*}
+    [ -z "$licences" ] || install -m 644 "$licences" "$root/LICENSE-THIRD-PARTY.md"
+    sed "s/@VERSION@/$python_version/" "$here/wheel/pyproject.toml" >"$root/pyproject.toml"
+
+    # Hatchling prints the file's name to standard error even when it succeeds.
+    (cd "$root" && hatchling build --target wheel) 2>"$work/log" || { cat "$work/log" >&2 && exit 1; }
+    wheel tags --remove --platform-tag "manylinux_${glibc/./_}_$arch" "$root"/dist/*.whl >/dev/null
+    install -m 644 -t "$output" "$root"/dist/*.whl
 }
 
 if [[ $(readelf --section-headers --wide "$binary") = *' .symtab '* ]]; then
