@@ -88,6 +88,11 @@ stage() { # PREFIX ZSH_DIRECTORY
 
     mkdir -p "$share"/{peermon,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
     cp -r "$here"/{ansible,bmc-sensors,clustershell,drop-ins,grafana,peermon.toml,protect-config} "$share/peermon"
+    copy_python_client "$share/peermon/python"
+    # Both headers keep their name, so that the examples compile unchanged.
+    install -D -m 644 -t "$1/include" "$here/../clients/c/peermon.h"
+    install -D -m 644 -t "$1/include/peermon-module" "$here/../examples/modules/peermon.h"
+
     "$generator" help --man "$share/man/man1" >/dev/null
     gzip -9n "$share"/man/man1/*
     "$generator" completions bash >"$share/bash-completion/completions/peermon"
@@ -112,6 +117,9 @@ build_deb() {
     stage "$root/usr" vendor-completions
     install -D -m 640 "$here/peermon.toml" "$root/etc/peermon/peermon.toml"
     install -m 644 "$here/../LICENSE-MIT" "$root/usr/share/doc/peermon/copyright"
+    # Unlike other distributions, Debian has one directory that every version of Python 3 searches.
+    install -d "$root/usr/lib/python3/dist-packages"
+    ln -s ../../../share/peermon/python/peermon "$root/usr/lib/python3/dist-packages"
 
     install -D -m 755 -t "$root/DEBIAN" "$here"/deb/{postinst,prerm,postrm}
     echo /etc/peermon/peermon.toml >"$root/DEBIAN/conffiles"

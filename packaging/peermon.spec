@@ -29,6 +29,8 @@ if [ "$1" = 1 ]; then
 fi
 
 %preun
+# Python writes bytecode next to the client when root imports it.
+rm -rf /usr/share/peermon/python/peermon/__pycache__ /usr/share/peermon/python/peermon/*/__pycache__
 if [ "$1" = 0 ]; then
     systemctl --no-reload disable peermon-mount.service peermon.service || :
     if [ -d /run/systemd/system ]; then
@@ -49,6 +51,8 @@ fi
 # The group peermon does not exist yet when the files are unpacked.
 %config(noreplace) %verify(not group) /etc/peermon/peermon.toml
 /usr/bin/peermon
+/usr/include/peermon.h
+/usr/include/peermon-module
 /usr/lib/NetworkManager/dispatcher.d/pre-down.d/peermon
 /usr/lib/systemd/system/*.service
 /usr/lib/sysusers.d/peermon.conf

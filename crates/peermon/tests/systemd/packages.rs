@@ -82,6 +82,9 @@ fn check_installed(container: &Container, prefix: &str) -> Result<()> {
         systemctl cat peermon-mount
         systemctl is-active peermon-hardware
         gzip --test {prefix}/share/man/man1/peermon{{,-join}}.1.gz
+        PYTHONPATH={prefix}/share/peermon/python /usr/bin/python3 -c 'import peermon'
+        grep -q peermon_open {prefix}/include/peermon.h
+        grep -q MANIFEST {prefix}/include/peermon-module/peermon.h
         source {prefix}/share/bash-completion/completions/peermon
         complete -p peermon"
     ))?;
@@ -124,7 +127,7 @@ fn check_upgrade(container: &Container, upgrade: &str) -> Result<()> {
 fn remaining_files(container: &Container) -> Result<String> {
     container.shell(
         "test $(systemctl show --value -p MainPID peermon) = 0
-        find /etc /run /usr/{bin,lib/sys*,share} /var/lib -name '*peermon*' -prune -print | sort",
+        find /etc /run /usr/{bin,include,lib/{python3,sys*},share} /var/lib -name '*peermon*' -prune -print | sort",
     )
 }
 
@@ -140,6 +143,7 @@ fn deb_installs_upgrades_and_is_removed() -> Result<()> {
     container.shell("dpkg --install /tmp/1.deb; test -z \"$(dpkg --verify peermon)\"")?;
     let maintainer = container.shell("dpkg-deb --field /tmp/1.deb Maintainer")?;
     assert_eq!(maintainer, "peermon maintainers <nobody@peermon.invalid>\n");
+    container.shell("/usr/bin/python3 -I -c 'from peermon import Client'")?;
     check_installed(&container, "/usr")?;
     check_upgrade(&container, "dpkg --install /tmp/2.deb")?;
 
@@ -203,6 +207,27 @@ fn tarball_installs_under_usr_local() -> Result<()> {
         systemctl enable --now peermon",
     )?;
     check_installed(&container, "/usr/local")
+}
+
+#[test]
+#[ignore = "release/packages: slow"]
+fn wheel_installs_the_program_and_the_client() -> Result<()> {
+    let directory = TestDir::new()?;
+    let script = "python3 -m venv venv; . venv/bin/activate
+        pip install --requirement \"$0/wheel/requirements.txt\"
+        \"$0/package.sh\" --fast \"$1\" . wheel
+        grep -q 'manylinux.*whl$' SHA256SUMS
+        pip install --no-index ./peermon-*.whl
+        readelf --file-header venv/bin/peermon
+        venv/bin/peermon --version
+        python -I -c 'from peermon import Client'
+        test -f venv/lib/python3*/site-packages/peermon/py.typed";
+    output(
+        Command::new("bash")
+            .args(["-ec", script, PACKAGING, env!("CARGO_BIN_EXE_peermon")])
+            .current_dir(directory.path()),
+    )?;
+    Ok(())
 }
 
 #[test]
