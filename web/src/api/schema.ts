@@ -350,6 +350,13 @@ export interface Responses {
       };
       users: JobShare[];
     };
+    "jobs/why": {
+      causes: JobCause[];
+      gap?: HistoryGap | null;
+      job: string;
+      summary: string[];
+      unanswered: UnansweredNode[];
+    };
     keys: {
       fingerprint: string;
       held_by: number;
@@ -569,6 +576,7 @@ export interface Responses {
       differences?: ComparisonFinding[] | null;
       events: JournalEvent[];
       gap?: HistoryGap | null;
+      headline?: string;
       is_now?: boolean;
       is_unknown?: boolean;
       kernel_warnings?: JournalEvent[];
@@ -1728,6 +1736,13 @@ export interface JobOutcome {
     "exited" | "cancelled" | "timed_out" | "aborted" | "not_started" | "moved" | "lost" | "unknown";
   signal?: number | null;
   text?: string;
+  usage?: FinalUsage | null;
+}
+export interface FinalUsage {
+  memory_peak?: number | null;
+  oom_kills?: number | null;
+  read?: number;
+  written?: number;
 }
 export interface JobPart {
   node?: string;
@@ -1748,6 +1763,7 @@ export interface JobSetback {
 export interface JobTerms {
   coupled?: boolean;
   detached?: boolean;
+  enforces_memory?: boolean;
   notify?: boolean;
   time_limit?: number | null;
 }
@@ -1806,6 +1822,30 @@ export interface WaitingJob {
   place: number;
   submitted: number;
   user: string;
+}
+export interface JobCause {
+  culprit?: Culprit | null;
+  kind:
+    | "crash"
+    | "out_of_memory"
+    | "hardware"
+    | "cpu"
+    | "memory"
+    | "disk"
+    | "file_server"
+    | "gpu"
+    | "slow_node"
+    | "job_itself";
+  node: string;
+  since: number;
+  text: string;
+  until: number;
+}
+export interface Culprit {
+  command?: string | null;
+  node: string;
+  user?: string | null;
+  workload?: Workload | null;
 }
 export interface WatchSample {
   labels: {
@@ -2184,8 +2224,11 @@ export interface Period {
   until?: number | null;
 }
 export interface ResourceReport {
+  cause?: string;
+  culprit?: Culprit | null;
+  mount?: string | null;
   processes: ProgramUsage[];
-  resource: "cpu" | "memory" | "disk" | "space" | "network" | "gpu" | "hypervisor";
+  resource: "cpu" | "memory" | "disk" | "file_server" | "space" | "network" | "gpu" | "hypervisor";
   saturated?: Period | null;
   signals: ResourceSignal[];
   unit:
@@ -2202,6 +2245,8 @@ export interface ResourceReport {
     | "rpm"
     | "none";
   users: UserShare[];
+  waiting?: ProgramUsage[];
+  workloads?: ProgramUsage[];
 }
 export interface ProgramUsage {
   before?: number | null;
