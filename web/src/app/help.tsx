@@ -18,6 +18,8 @@ const KEYS: [string, string][] = [
   ...VIEWS.map((view): [string, string] => [view.key, `Go to ${fullTitle(view)}`]),
   ["arrows, j k, Home End", "Move in the table or heat map; PgUp and PgDn scroll the table"],
   ["Enter", "Open the selected node"],
+  ["← →, Enter", "In a chart: move the cursor, and examine its time on a node's page"],
+  ["+ -", "In a chart: zoom in and out"],
   ["t", "Change the theme"],
   ["Esc", "Go back"],
   ["?", "Show this help"],

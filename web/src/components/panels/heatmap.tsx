@@ -45,6 +45,7 @@ export function HeatMap({ panel, frame }: ViewProps) {
       <div
         ref={container}
         class="chart-box"
+        tabIndex={0}
         role="img"
         aria-label={`${panel.title}: heat map of ${count}, from ${low} to ${high}`}
       />

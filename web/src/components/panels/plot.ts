@@ -6,6 +6,7 @@ import "uplot/dist/uPlot.min.css";
 import { dark } from "../../dom";
 import { css } from "../colour";
 import { type StoredEvent, setRange } from "../history/api";
+import { DRAG_MIN_PIXELS, handleKey, selectByTouch } from "./input";
 import {
   describeMarkers,
   drawMarkers,
@@ -29,8 +30,7 @@ export type PlotOptions = Pick<uPlot.Options, "series" | "bands"> & {
 
 /** The side of an axis. */
 export const RIGHT = 1;
-/** Shorter drags are clicks. */
-const DRAG_MIN_PIXELS = 5;
+const HIDDEN_CURSOR = { left: -10, top: -10 };
 
 /**
  * Draws `data` in the element that gets `container`, and returns the index under the cursor. The
@@ -56,7 +56,13 @@ export function usePlot(options: () => PlotOptions, shape: string, data: uPlot.A
         created.setSize(size());
     });
     observer.observe(element);
+
+    const listeners = new AbortController();
+    const { signal } = listeners;
+    element.addEventListener("keydown", (key) => handleKey(created, key, examined), { signal });
+    element.addEventListener("blur", () => created.setCursor(HIDDEN_CURSOR), { signal });
     return () => {
+      listeners.abort();
       observer.disconnect();
       created.destroy();
     };
@@ -143,7 +149,7 @@ function complete(
       points: { size: 6 },
     },
     hooks: {
-      init: [addOverlays],
+      init: [addOverlays, selectByTouch],
       draw: draw ? [draw, showMarkers] : [showMarkers],
       setCursor: [showCursor],
       setSelect: [zoomToSelection],

@@ -88,7 +88,13 @@ export function TimeSeries({ panel, frame }: ViewProps) {
   const summary = all.map((line) => `${line.name} ${textAt(line, end)}`).join(", ");
   return (
     <>
-      <div ref={container} class="chart-box" role="img" aria-label={`${panel.title}: ${summary}`} />
+      <div
+        ref={container}
+        class="chart-box"
+        tabIndex={0}
+        role="img"
+        aria-label={`${panel.title}: ${summary}`}
+      />
       {listed.length > 0 && (
         <ul class={hasColumns ? "chart-legend chart-legend-table" : "chart-legend"}>
           {listed.map((line, index) => (
