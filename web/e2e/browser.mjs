@@ -83,6 +83,12 @@ export async function waitUntilLoaded(page) {
   );
 }
 
+/** On a busy host, the Processes tab can open at a past saturation. This returns to the present. */
+export function preferCurrentProcesses(page) {
+  const button = page.getByRole("button", { name: "Show the current ones" });
+  return page.addLocatorHandler(button, () => button.click());
+}
+
 /** Fails if axe finds a serious violation in `tab`. */
 export async function checkAccessibility(tab, description, options = {}) {
   if (await tab.evaluate(() => !window.axe)) await tab.evaluate(axe);

@@ -1,10 +1,13 @@
-// Tests the explorer and a node's stored history. Usage: node e2e/history.mjs PEERMON
+// Tests the explorer, and a node's stored history and diagnosis.
+// Usage: node e2e/history.mjs PEERMON [DIRECTORY FOR SCREENSHOTS]
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { launch, open } from "./browser.mjs";
 import { startDemo } from "./demo.mjs";
+import { checkDeadNode, checkDiagnosis } from "./diagnosis.mjs";
 
+const screenshots = process.argv[3];
 const demo = await startDemo(process.argv[2]);
 const browser = await launch();
 try {
@@ -72,7 +75,7 @@ try {
   // The sample history has a crash three hours ago.
   const crash = Math.round(Date.now() / 1000) - 3 * 3600;
   await page.goto(`${base}/#/node/replay-busy-compute?from=${crash - 9000}&to=${crash + 1800}`);
-  const diagnosis = page.getByLabel("Diagnosis");
+  const diagnosis = page.getByRole("region", { name: "Diagnosis" });
   await diagnosis.getByText("The likely cause is sample-train").waitFor();
   await diagnosis.getByText("Evidence at").click();
   await diagnosis.getByRole("row", { name: /memory usage.*sample-train/ }).waitFor();
@@ -84,6 +87,8 @@ try {
   await diagnosis.getByRole("button", { name: "Find the worst moment" }).click();
   await diagnosis.getByText("The likely cause is sample-train").waitFor();
 
+  await checkDiagnosis(browser, base, screenshots);
+
   demo.nodes.get("replay-file-server").signal("SIGKILL");
   await page.goto(`${base}/#/node/replay-file-server?last=600`);
   await page
@@ -92,6 +97,9 @@ try {
   await chart(/^CPU/);
   await page.getByRole("link", { name: "Events" }).click();
   await page.getByLabel("Events").getByText("replay-file-server is down").first().waitFor();
+
+  demo.nodes.get("here-2").signal("SIGKILL");
+  await checkDeadNode(page, base, "here-2", screenshots);
   assert.deepEqual(violations, { externalRequests: [], errors: [] });
 } finally {
   await browser.close();

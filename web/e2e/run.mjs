@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { checkAccessibility, launch, open } from "./browser.mjs";
+import { checkAccessibility, launch, open, preferCurrentProcesses } from "./browser.mjs";
 import { startDemo } from "./demo.mjs";
 
 const [peermon] = process.argv.slice(2);
@@ -17,6 +17,7 @@ const demo = await startDemo(peermon);
 const local = demo.nodes.get("here-1");
 const browser = await launch();
 const { page, violations } = await open(browser, local.http);
+await preferCurrentProcesses(page);
 let failed = null;
 
 async function step(name, work) {

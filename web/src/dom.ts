@@ -31,11 +31,11 @@ export const navigate = (hash: string) => {
 };
 export const nodeUrl = (id: string) => `#/node/${encodeURIComponent(id)}`;
 
-/** Replaces the route's query without adding a history entry. */
-export function setQuery(query: URLSearchParams): void {
+/** Replaces the route's query without adding a history entry. `state` becomes `history.state`. */
+export function setQuery(query: URLSearchParams, state: string | null = null): void {
   const [path] = location.hash.split("?");
   const text = query.toString();
-  history.replaceState(null, "", `${path || "#/"}${text ? `?${text}` : ""}`);
+  history.replaceState(state, "", `${path || "#/"}${text ? `?${text}` : ""}`);
   route.value = parseRoute();
 }
 

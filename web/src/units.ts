@@ -62,6 +62,13 @@ export const age = (v: number) => (v < 9.95 ? `${fixed(v, 1)} s` : seconds(v));
 /** Formats Unix seconds as a local time, such as 2026-01-31 03:00:00. */
 export const localTime = (time: number) => new Date(time * 1000).toLocaleString("sv-SE");
 
+/** Formats two times in Unix seconds, without repeating the date. */
+export function period(since: number, until: number): string {
+  const [start, end] = [localTime(since), localTime(until)];
+  const [date] = start.split(" ");
+  return start === end ? start : `${start} to ${end.replace(`${date} `, "")}`;
+}
+
 /** Formats a value that may be unknown. NaN, such as the ratio 0 / 0, is unknown too. */
 export const optional = (v: number | null | undefined, format: (v: number) => string) =>
   v == null || Number.isNaN(v) ? DASH : format(v);

@@ -1,6 +1,7 @@
 // Queries over stored samples and events, for the time range in the URL.
 
 import { useMemo } from "preact/hooks";
+import { daemonTime } from "../../api/client";
 import { useQuery } from "../../api/endpoints";
 import type { Get } from "../../api/types";
 import { table } from "../../cluster/store";
@@ -26,6 +27,9 @@ export function currentRange(): Range | null {
   return last > 0 && last < 1e9 ? { last } : null;
 }
 
+/** Returns whether a range ends now or in the future, so that it still gets new samples. */
+export const isUnfinished = (range: Range) => "last" in range || range.to > daemonTime();
+
 /** Changes parameters in the URL, so that it can be shared and the Back button undoes it. */
 export function setParameters(changes: object): void {
   const query = new URLSearchParams(route.value.query);
@@ -37,7 +41,7 @@ export function setParameters(changes: object): void {
 }
 
 export const setRange = (range: Range | null) =>
-  setParameters({ last: null, from: null, to: null, at: null, ...range });
+  setParameters({ last: null, from: null, to: null, at: null, worst: null, ...range });
 
 export function useHistory(query: string, nodes: string | null, range: Range) {
   const large = !nodes && table.nodes.size > LARGE_CLUSTER;
@@ -62,7 +66,7 @@ function toHistory(result: Get["query"], query: string) {
 export function useEvents(nodes: string | null, range: Range) {
   const kind = table.nodes.size > LARGE_CLUSTER ? "member." : "";
   const params = { nodes, ...range, kind, brief: true, limit: EVENTS_MAX };
-  const interval = "last" in range ? 10_000 : undefined;
+  const interval = isUnfinished(range) ? 10_000 : undefined;
   const { data, error } = useQuery("history/events", params, interval);
   return { events: data?.events, error };
 }

@@ -6,7 +6,7 @@ import { query, repeat } from "../../api/endpoints";
 import type { Get } from "../../api/types";
 import { table } from "../../cluster/store";
 import { toNumber } from "../../units";
-import { currentRange, LARGE_CLUSTER } from "../history/api";
+import { currentRange, isUnfinished, LARGE_CLUSTER } from "../history/api";
 import { gossipSource } from "./gossip";
 import { Group } from "./group";
 import { crop, dataStart, fittedSeconds, isEmpty, namer, styleOf } from "./lines";
@@ -88,7 +88,8 @@ export function periodOf(range: Range, points = POINTS) {
 export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loaded {
   const { title, description, width, height, ...content } = panel;
   const subject = JSON.stringify([content, [...scope.bindings], scope.nodes]);
-  const fits = isOverTime(panel) && !currentRange() && !dependsOnRange(panel);
+  const isAuto = "last" in scope.range && !currentRange();
+  const fits = isAuto && isOverTime(panel) && !dependsOnRange(panel);
   const key = subject + JSON.stringify([scope.range, fits]);
   const [state, setState] = useState<State>({ warnings: [] });
   const finished = useRef("");
@@ -115,7 +116,8 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
       isFirst = false;
       const started = performance.now();
       const points = isWide ? POINTS_IN_LARGE_CLUSTER : POINTS;
-      let period = periodOf(scope.range, points);
+      const continues = isUnfinished(scope.range);
+      let period = periodOf(untilNow(scope.range), points);
       try {
         let loaded = await load(panel, scope, period, signal);
         if (signal.aborted) return undefined;
@@ -144,8 +146,7 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
         if (e instanceof ApiError && e.status === 400) return undefined;
         return isWide ? REFRESH_MAX_MS : pause(REFRESH_MIN_MS, started);
       }
-      if ("last" in scope.range)
-        return pause(isWide ? REFRESH_MAX_MS : period.step * 1000, started);
+      if (continues) return pause(isWide ? REFRESH_MAX_MS : period.step * 1000, started);
       finished.current = key;
       return undefined;
     });
@@ -155,6 +156,13 @@ export function usePanelData(panel: Panel, scope: Scope, active: boolean): Loade
   // While another range loads, a chart keeps its lines, which have their own time axis.
   const keeps = state.subject === subject && isOverTime(panel);
   return { frame: keeps ? state.frame : undefined, isOutdated: true, warnings: [] };
+}
+
+/** Leaves out the future, into which a query would extend the last sample. */
+function untilNow(range: Range): Range {
+  if ("last" in range) return range;
+  const now = Math.ceil(daemonTime());
+  return range.from < now && now < range.to ? { from: range.from, to: now } : range;
 }
 
 /** Returns whether a shorter time axis would change the values of a panel, or is not its own. */

@@ -11,6 +11,7 @@ import { PanelBox } from "../../components/panels";
 import type { Line } from "../../components/panels/types";
 import { nodeUrl, route } from "../../dom";
 import * as u from "../../units";
+import { periodUrl } from "../node/moment";
 import "./compare.css";
 
 type Comparison = Get["compare"];
@@ -23,7 +24,7 @@ const FIELDS = {
   query: "PromQL, such as a throughput",
 };
 /** Seconds, and their names. The default is the last 10 minutes, or the time of the job. */
-const PERIODS = { "": "Default period", "3600": "Last hour", "86400": "Last day" };
+const PERIODS = { "": "Default period", "3600": "One hour", "86400": "One day" };
 const POLL_INTERVAL_MS = 15_000;
 const CHARTS_MAX = 6;
 /** The nodes of a finding that get a link. */
@@ -34,9 +35,9 @@ export const compareUrl = (params: Record<string, string>) =>
 
 export function Compare() {
   const get = (name: string) => route.value.query.get(name)?.trim() || null;
-  const params = Object.fromEntries([...Object.keys(FIELDS), "last"].map((n) => [n, get(n)]));
+  const params = Object.fromEntries([...Object.keys(FIELDS), "last", "to"].map((n) => [n, get(n)]));
   // A comparison reads every node, so a large cluster repeats it only on request.
-  const interval = table.nodes.size > LARGE_CLUSTER ? undefined : POLL_INTERVAL_MS;
+  const interval = params.to || table.nodes.size > LARGE_CLUSTER ? undefined : POLL_INTERVAL_MS;
   const { data, reload, ...status } = useQuery("compare", params, interval);
 
   const submit = (event: Event) => {
@@ -66,6 +67,11 @@ export function Compare() {
             ))}
           </select>
           <button type="submit">Compare</button>
+          {params.to && (
+            <button type="button" onClick={() => setParameters({ to: null })}>
+              End the period now
+            </button>
+          )}
         </form>
         <Status {...status} />
         <Unanswered nodes={data?.unanswered} />
@@ -82,17 +88,20 @@ export function Compare() {
   );
 }
 
-function command({ node, last, ...flags }: Record<string, string | null>): string {
+function command({ node, last, to, ...flags }: Record<string, string | null>): string {
   const words = ["peermon compare", node && shellQuote(node)];
   for (const [name, value] of Object.entries(flags)) {
     words.push(value && `--${name} ${shellQuote(value)}`);
   }
   words.push(last && `--last ${shellQuote(`${last}s`)}`);
+  words.push(to && `--until ${shellQuote(u.localTime(Number(to)))}`);
   return words.filter(Boolean).join(" ");
 }
 
 function Findings({ comparison }: { comparison: Comparison }) {
   const { summary, findings, from, to } = comparison;
+  const isPast = ["to", "job"].some((name) => route.value.query.get(name));
+  const urlOf = (node: string) => (isPast ? periodUrl(node, from, to) : nodeUrl(node));
   return (
     <>
       <p class={findings.length ? "warn" : ""}>{summary}</p>
@@ -109,7 +118,7 @@ function Findings({ comparison }: { comparison: Comparison }) {
           numeric("Compared with"),
         ]}
         rows={findings.map(({ nodes, subject, value, usual, outlier, peers }) => [
-          <NodeLinks nodes={nodes} />,
+          <NodeLinks nodes={nodes} urlOf={urlOf} />,
           subject,
           value,
           usual,
@@ -121,12 +130,12 @@ function Findings({ comparison }: { comparison: Comparison }) {
   );
 }
 
-function NodeLinks({ nodes }: { nodes: string[] }) {
+function NodeLinks({ nodes, urlOf }: { nodes: string[]; urlOf: (node: string) => string }) {
   return (
     <>
       {nodes.slice(0, LINKS_MAX).map((node) => (
         <div>
-          <a href={nodeUrl(node)}>{node}</a>
+          <a href={urlOf(node)}>{node}</a>
         </div>
       ))}
       {nodes.length > LINKS_MAX && <div class="dim">and {nodes.length - LINKS_MAX} more</div>}

@@ -1,7 +1,8 @@
 // The node view. Its first tab has the problems, the current values, a diagnosis and charts.
 
 import { type ComponentType, Fragment } from "preact";
-import { useEffect, useMemo } from "preact/hooks";
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { daemonTime } from "../../api/client";
 import { useQuery } from "../../api/endpoints";
 import { isBest } from "../../cluster/problems";
 import { type Node, table, tick } from "../../cluster/store";
@@ -12,18 +13,20 @@ import { NoNodes } from "../../components/no-nodes";
 import { NodeMark } from "../../components/node-table";
 import { type Panel, PanelGrid, WithMarkers } from "../../components/panels";
 import { Moment } from "../../components/panels/markers";
-import { nodeUrl, route } from "../../dom";
+import { navigate, nodeUrl, route } from "../../dom";
 import * as u from "../../units";
 import { COMPUTE, NETWORK, STORAGE, SUMMARY, USAGE } from "./charts";
 import { HistoryCopies } from "./copies";
 import { ComputeDevices, NetworkDevices, StorageDevices } from "./devices";
+import { type Diagnosis, EXAMINED, useDiagnosis } from "./diagnosis";
+import { tabUrl } from "./moment";
 import { ProbePanel } from "./probes";
 import { NodeProblems } from "./problems";
 import { Processes } from "./processes";
 import { type Reports, staleSeconds, useReports } from "./reports";
 import { Usage } from "./usage";
 import { CurrentValues } from "./values";
-import { chosenMoment, EXAMINED, Why } from "./why";
+import { Why, WhyBar } from "./why";
 
 const DEFAULT_RANGE = { last: 600 };
 const CLAIMS_MS = 2_000;
@@ -33,6 +36,7 @@ interface TabProps {
   node: Node;
   range: Range;
   reports: Reports | null;
+  diagnosis: Diagnosis;
 }
 
 interface Tab {
@@ -75,8 +79,8 @@ export function NodePage() {
       <Empty title={`${sameName.length} nodes are named ${nameOrId}`}>
         {sameName.map((n) => (
           <p key={n.view.id}>
-            <a href={nodeUrl(n.view.id)}>{n.view.id.slice(0, 16)}…</a> {n.view.state},{" "}
-            {n.view.addresses[0] ?? ""}
+            <a href={`${nodeUrl(n.view.id)}?${route.value.query}`}>{n.view.id.slice(0, 16)}…</a>{" "}
+            {n.view.state}, {n.view.addresses[0] ?? ""}
           </p>
         ))}
       </Empty>
@@ -101,6 +105,8 @@ function NodeDetails({ node }: { node: Node }) {
   const { view } = node;
   const reports = useReports(view.id, node.up);
   const range = currentRange() ?? DEFAULT_RANGE;
+  const diagnosis = useDiagnosis(node, range);
+  const props = { node, range, reports, diagnosis };
   const tab = TABS.find(({ name }) => name === route.value.query.get("tab")) ?? TABS[0]!;
   // What was loaded while the node was down, or before, is loaded again, even for a fixed range.
   const run = node.up ? view.incarnation : view.state;
@@ -139,10 +145,13 @@ function NodeDetails({ node }: { node: Node }) {
         <RangePicker range={range} />
       </div>
       <Fragment key={`${tab.name} ${run}`}>
-        <tab.content node={node} range={range} reports={reports} />
+        <tab.content {...props} />
         {tab.panels.length > 0 && <Charts node={node} panels={tab.panels} />}
       </Fragment>
-      {tab.footer && <tab.footer node={node} range={range} reports={reports} />}
+      {tab.footer && <tab.footer {...props} />}
+      {tab !== TABS[0] && tab.panels.length > 0 && (diagnosis.at ?? diagnosis.time) && (
+        <WhyBar diagnosis={diagnosis} onDetails={() => navigate(tabUrl("summary"))} />
+      )}
     </>
   );
 }
@@ -155,7 +164,7 @@ function Charts({ node, panels }: { node: Node; panels: Panel[] }) {
   return useMemo(
     () => (
       <WithMarkers nodes={name} range={range}>
-        <Moment.Provider value={panels === SUMMARY ? EXAMINED : undefined}>
+        <Moment.Provider value={EXAMINED}>
           <PanelGrid panels={panels} range={range} nodes={name} gossipOf={gossipOf} hideEmpty />
         </Moment.Provider>
       </WithMarkers>
@@ -164,18 +173,12 @@ function Charts({ node, panels }: { node: Node; panels: Panel[] }) {
   );
 }
 
-function tabUrl(name: string): string {
-  const query = new URLSearchParams(route.value.query);
-  query.set("tab", name);
-  return `${nodeUrl(route.value.param)}?${query}`;
-}
-
-function Summary({ node, range }: TabProps) {
+function Summary({ node, range, diagnosis }: TabProps) {
   return (
     <>
       <NodeProblems node={node} />
       <CurrentValues node={node} />
-      <Why name={node.view.name} range={range} />
+      <Why diagnosis={diagnosis} range={range} />
     </>
   );
 }
@@ -189,15 +192,41 @@ function Present({ node, reports }: TabProps) {
   );
 }
 
-/** Shows the processes that were stored for the chosen moment, or the middle of a fixed range. */
-function ProcessTables({ node, range, reports }: TabProps) {
-  const at = chosenMoment() ?? ("to" in range ? (range.from + range.to) / 2 : null);
-  const { data, error } = useQuery(at ? "history/processes" : null, { node: node.view.name, at });
-  if (data) return <Processes response={data} title={`Processes at ${u.localTime(data.time)}`} />;
-  if (at) return <Status loading error={error} />;
-  if (reports?.processes?.processes.length) return <Processes response={reports.processes} />;
-  const text = reports ? "The node has not reported any processes." : "Loading…";
-  return <p class="panel dim no-processes">{text}</p>;
+/**
+ * Shows the processes that were stored for the diagnosed moment. Without one, it shows those at the
+ * end of the range, which for a node that is down are its last.
+ */
+function ProcessTables({ node, range, reports, diagnosis }: TabProps) {
+  const [opened] = useState(daemonTime);
+  const end = "to" in range ? range.to : node.up ? null : opened;
+  const past = diagnosis.time ?? diagnosis.at ?? end;
+  const [dismissed, setDismissed] = useState<number | null>(null);
+  const at = past === dismissed ? null : past;
+  const isPending = diagnosis.loading && !diagnosis.at;
+  const path = at && !isPending ? "history/processes" : null;
+  const { data, error } = useQuery(path, { node: node.view.name, at });
+
+  const toggle = past && node.up && (
+    <button type="button" onClick={() => setDismissed(at)}>
+      {at ? "Show the current ones" : `Show those at ${u.localTime(past)}`}
+    </button>
+  );
+  const response = at ? data : reports?.processes;
+  if (response?.processes.length || response?.users.length)
+    return (
+      <Processes response={response} title={data && `Processes at ${u.localTime(data.time)}`}>
+        {toggle}
+      </Processes>
+    );
+
+  const isLoading = at ? !data : !reports;
+  return (
+    <div class="panel panel-head no-processes">
+      <Status loading={isLoading} error={error} />
+      {!isLoading && <p class="dim">The node has not reported any processes.</p>}
+      {toggle}
+    </div>
+  );
 }
 
 function Events({ node, range }: TabProps) {

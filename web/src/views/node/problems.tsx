@@ -8,6 +8,7 @@ import { firing, runbookUrl } from "../../cluster/alerts";
 import type { Problem } from "../../cluster/problems";
 import type { Node } from "../../cluster/store";
 import { Prose, Status } from "../../components";
+import { nodeUrl } from "../../dom";
 import { troubleClass } from "../../thresholds";
 import * as u from "../../units";
 import { matcher } from "../alerts/filter";
@@ -24,6 +25,12 @@ const EFFECTS: Record<Fault["effect"], string> = {
   degraded: "The node is degraded",
   avoid: "The node is avoided",
 };
+
+/** What to do about a node that does not report. An alert may be late, silenced or disabled. */
+const NEXT_STEPS = new Map([
+  ["down", "Check its power, network and daemon."],
+  ["stale", "Check the network link to its zone. The node may still be running."],
+]);
 
 export function NodeProblems({ node }: { node: Node }) {
   const params = { node: node.view.id };
@@ -42,6 +49,12 @@ export function NodeProblems({ node }: { node: Node }) {
         {lines.slice(0, showsAll ? undefined : LISTED_FIRST).map((line, index) => (
           <li key={line.fault?.id ?? line.alert?.id ?? `${line.kind} ${index}`}>
             <ProblemLine line={line} node={node} onChange={reload} />
+            {NEXT_STEPS.has(line.kind) && (
+              <p class="next-step">
+                {NEXT_STEPS.get(line.kind)}{" "}
+                <a href={`${nodeUrl(node.view.id)}?tab=processes`}>See what it ran last</a>
+              </p>
+            )}
           </li>
         ))}
       </ul>

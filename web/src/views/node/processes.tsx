@@ -1,5 +1,6 @@
 // The processes panel: resource usage by process, user and GPU.
 
+import type { ComponentChildren } from "preact";
 import type { ProcessesResponse } from "../../api/types";
 import { DataTable, numeric, secondary, wideOnly } from "../../components/data-table";
 import * as u from "../../units";
@@ -27,12 +28,13 @@ export function workloadLabel(
 export function Processes({
   response,
   title = "Processes and users",
+  children,
 }: {
   response: ProcessesResponse;
   title?: string;
+  /** Controls beside the title. */
+  children?: ComponentChildren;
 }) {
-  // The node replays a trace or has process tracking disabled.
-  if (response.processes.length === 0 && response.users.length === 0) return null;
   return (
     <section class="panel processes" aria-label={title}>
       <div class="panel-head">
@@ -40,6 +42,7 @@ export function Processes({
         <span class="dim">
           top consumers among {u.integer(response.tracked)} processes; 100 % = one CPU
         </span>
+        {children}
       </div>
       <div class="columns-2">
         <DataTable

@@ -1,79 +1,109 @@
 // The panel that explains why a node is slow or has stopped, like `peermon why`.
 
-import { signal } from "@preact/signals";
-import { useEffect, useState } from "preact/hooks";
-import { useQuery } from "../../api/endpoints";
-import type { Get } from "../../api/types";
-import { table } from "../../cluster/store";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Prose } from "../../components";
-import { LARGE_CLUSTER, type Range, setParameters } from "../../components/history/api";
-import type { Examined } from "../../components/panels/markers";
-import { route } from "../../dom";
+import type { Range } from "../../components/history/api";
 import * as u from "../../units";
 import { compareUrl } from "../compare";
-import { workloadLabel } from "./processes";
+import { CulpritLinks } from "./culprit";
+import type { Diagnosis, Explanation } from "./diagnosis";
+import { Evidence, TimedList } from "./evidence";
+import { chooseMoment, contains, momentUrl, tabUrl } from "./moment";
 
-type ResourceReport = Explanation["resources"][number];
-type Explanation = Get["why"];
+/** The sticky header covers the top of the window, and a heading alone is no answer. */
+const READABLE_AREA = "-160px 0px -160px 0px";
 
-const REFRESH_MS = 10_000;
+export function Why({ diagnosis, range }: { diagnosis: Diagnosis; range: Range }) {
+  const { data, loading, at, time, request } = diagnosis;
+  const panel = useRef<HTMLElement>(null);
 
-/** A longer range takes long to search, and its worst moment seldom changes. */
-const REFRESHED_SECONDS_MAX = 3600;
+  // The panel keeps its height while it loads, so that the charts stay under the pointer.
+  const height = useRef(0);
+  useLayoutEffect(() => {
+    if (!loading) height.current = panel.current!.offsetHeight;
+  });
 
-/** What the diagnosis shares with the charts below it. */
-export const EXAMINED: Examined = {
-  time: signal(null),
-  choose: (time) => setParameters({ at: Math.round(time) }),
-};
-
-/** Returns the moment that the user has clicked, if any. */
-export const chosenMoment = () => Number(route.value.query.get("at")) || null;
-
-/** Examines the chosen moment, or else the worst one of `range`. */
-export function Why({ name, range }: { name: string; range: Range }) {
-  const at = chosenMoment();
-  const isLive = !at && "last" in range && range.last <= REFRESHED_SECONDS_MAX;
-  // The search for events reaches every node, so a large cluster is asked only on request.
-  const large = table.nodes.size > LARGE_CLUSTER;
-  const [requested, setRequested] = useState(false);
-  const { data, error, loading, reload } = useQuery(
-    large && !requested ? null : "why",
-    at ? { node: name, at } : { node: name, ...range },
-    isLive && !large ? REFRESH_MS : undefined,
-  );
-  const found = data && (data.outage || data.resources.some((report) => report.saturated));
-  const time = data && (data.outage || (!data.is_now && (at || found))) ? data.time : null;
+  const [isInView, setInView] = useState(true);
   useEffect(() => {
-    EXAMINED.time.value = time;
-    return () => {
-      EXAMINED.time.value = null;
-    };
-  }, [time]);
-  const explain = () => (requested ? reload() : setRequested(true));
+    const observer = new IntersectionObserver((all) => setInView(all.at(-1)!.isIntersecting), {
+      rootMargin: READABLE_AREA,
+    });
+    observer.observe(panel.current!);
+    return () => observer.disconnect();
+  }, []);
 
   return (
-    <section class="panel why" aria-label="Diagnosis">
+    <>
+      <section
+        ref={panel}
+        class="panel why"
+        aria-label="Diagnosis"
+        style={{ minHeight: loading ? `${height.current}px` : undefined }}
+      >
+        <div class="panel-head">
+          <h2>{titleOf(diagnosis)}</h2>
+          {at ? (
+            <button type="button" onClick={() => chooseMoment(null)}>
+              Find the worst moment
+            </button>
+          ) : (
+            <span class="dim">
+              {time && contains(range, time) && "The charts mark the worst moment in view. "}
+              Click a chart to examine another time.
+            </span>
+          )}
+          {request && (
+            <button type="button" onClick={request}>
+              Examine this node
+            </button>
+          )}
+        </div>
+        <Answer diagnosis={diagnosis} />
+        {data?.gap && (
+          <p class="warn">
+            The history is whole only since {u.localTime(data.gap.until)}, so this may be
+            incomplete.
+          </p>
+        )}
+        {data && <Links explanation={data} diagnosis={diagnosis} range={range} />}
+        {data && <KernelWarnings explanation={data} />}
+        {data && data.resources.length > 0 && <Evidence explanation={data} />}
+      </section>
+      {at && !isInView && (
+        <WhyBar
+          diagnosis={diagnosis}
+          onDetails={() => panel.current!.scrollIntoView({ block: "center" })}
+        />
+      )}
+    </>
+  );
+}
+
+/** The start of the diagnosis at the bottom of the window, for when its panel cannot be seen. */
+export function WhyBar({ diagnosis, onDetails }: { diagnosis: Diagnosis; onDetails: () => void }) {
+  return (
+    <aside class="panel why-bar" aria-label="Examined moment">
       <div class="panel-head">
-        <h2>
-          Diagnosis{time && ` for ${u.localTime(time)}`}
-          {!time && data?.is_now && found && " for now"}
-        </h2>
-        {at ? (
-          <button type="button" onClick={() => setParameters({ at: null })}>
-            Find the worst moment
-          </button>
-        ) : (
-          <span class="dim">
-            {time && "This is the worst moment in view. "}Click a chart to examine another time.
-          </span>
-        )}
-        {large && (
-          <button type="button" onClick={explain}>
-            Examine this node
-          </button>
-        )}
+        <h2>{titleOf(diagnosis)}</h2>
+        <button type="button" class="link" onClick={onDetails}>
+          Details
+        </button>
       </div>
+      <div class="why-start" aria-live="polite">
+        <Answer diagnosis={diagnosis} />
+      </div>
+    </aside>
+  );
+}
+
+function titleOf({ asked, isFound }: Diagnosis): string {
+  if (asked) return `Diagnosis for ${u.localTime(asked)}`;
+  return isFound ? "Diagnosis for now" : "Diagnosis";
+}
+
+function Answer({ diagnosis: { data, error, loading, isFound } }: { diagnosis: Diagnosis }) {
+  return (
+    <>
       {loading && <p class="dim">Examining this node…</p>}
       {error && (
         <p class="warn">
@@ -81,25 +111,43 @@ export function Why({ name, range }: { name: string; range: Range }) {
         </p>
       )}
       {data?.summary.map((line, index) => (
-        <p key={index} class={found && index === 0 ? "warn" : ""}>
-          <Prose text={line} />
+        <p key={index} class={isFound && index === 0 ? "warn" : ""}>
+          <Prose text={line} />{" "}
         </p>
       ))}
-      {data?.gap && (
-        <p class="warn">
-          The history is whole only since {u.localTime(data.gap.until)}, so this may be incomplete.
-        </p>
-      )}
-      {!!data?.differences?.length && (
-        <p>
-          <a href={compareUrl({ node: name })}>Compare with similar nodes</a>
-        </p>
-      )}
-      {data && <KernelWarnings explanation={data} />}
-      {data && data.resources.length > 0 && <Evidence explanation={data} />}
-    </section>
+    </>
   );
 }
+
+/** Links to other pages, each at the examined time. */
+function Links(props: { explanation: Explanation; diagnosis: Diagnosis; range: Range }) {
+  const { node, resources, differences, time: examined } = props.explanation;
+  const { time, moment } = props.diagnosis;
+  const culprits = new Map(resources.map(({ culprit }) => [JSON.stringify(culprit), culprit]));
+  return (
+    <p class="why-links">
+      {time && !contains(props.range, time) && (
+        <a href={momentUrl(node, moment!)}>Charts around {u.localTime(time)}</a>
+      )}
+      {time && <a href={tabUrl("processes")}>Processes at that time</a>}
+      {[...culprits].map(([key, culprit]) => (
+        <CulpritLinks
+          key={key}
+          culprit={culprit}
+          here={node}
+          urlOf={(other) => momentUrl(other, examined)}
+        />
+      ))}
+      {!!differences?.length && (
+        <a href={compareUrl(compared(props.explanation))}>Compare with similar nodes</a>
+      )}
+    </p>
+  );
+}
+
+/** Returns the parameters of the comparison that the diagnosis has made. */
+const compared = ({ node, time, is_now, outage }: Explanation): Record<string, string> =>
+  is_now && !outage ? { node } : { node, to: String(time) };
 
 function KernelWarnings({ explanation }: { explanation: Explanation }) {
   const { kernel_warnings: warnings, outage } = explanation;
@@ -107,92 +155,7 @@ function KernelWarnings({ explanation }: { explanation: Explanation }) {
   return (
     <details open={!!outage}>
       <summary>Kernel warnings</summary>
-      <ul>
-        {warnings.map(({ time, message }) => (
-          <li key={`${time} ${message}`}>
-            <span class="dim">{u.localTime(time)}</span> {message}
-          </li>
-        ))}
-      </ul>
+      <TimedList entries={warnings} />
     </details>
-  );
-}
-
-function Evidence({ explanation }: { explanation: Explanation }) {
-  const { time, resources, events } = explanation;
-  return (
-    <details>
-      <summary>Evidence at {u.localTime(time)}</summary>
-      <div class="scroll" tabIndex={0} role="group" aria-label="Evidence">
-        <table class="plain">
-          <thead>
-            <tr>
-              <th scope="col">Signal</th>
-              {["Value", "Usual", "Threshold"].map((title) => (
-                <th key={title} scope="col" class="number">
-                  {title}
-                </th>
-              ))}
-              <th scope="col">Saturated</th>
-              <th scope="col">Programs and users</th>
-            </tr>
-          </thead>
-          <tbody>
-            {resources.map((report) => (
-              <ResourceRows key={report.resource} report={report} />
-            ))}
-          </tbody>
-        </table>
-      </div>
-      <ul>
-        {events.map((event) => (
-          <li key={`${event.time} ${event.message}`}>
-            <span class="dim">{u.localTime(event.time)}</span> {event.message}
-          </li>
-        ))}
-      </ul>
-    </details>
-  );
-}
-
-function ResourceRows({ report }: { report: ResourceReport }) {
-  const { saturated, signals, processes, users, unit } = report;
-  const amount = (usage: number) =>
-    unit === "count" ? `${usage.toFixed(2)} CPUs` : u.inUnit(usage, unit);
-  const period =
-    saturated &&
-    (saturated.until
-      ? `${u.localTime(saturated.since)} to ${u.localTime(saturated.until)}`
-      : `since ${u.localTime(saturated.since)}`);
-
-  return (
-    <>
-      {signals.map(({ name, value, usual, threshold }, index) => (
-        <tr key={name}>
-          <th scope="row">{name}</th>
-          <td class={value >= threshold ? "number warn" : "number"}>{u.percent(value)}</td>
-          <td class="number">{u.optional(usual, u.percent)}</td>
-          <td class="number">{u.percent(threshold)}</td>
-          {index === 0 && <td rowSpan={signals.length}>{period ?? u.DASH}</td>}
-          {index === 0 && (
-            <td rowSpan={signals.length}>
-              {processes.slice(0, saturated ? undefined : 1).map((program) => (
-                <div key={program.pids[0]} title={`PID ${program.pids.join(", ")}`}>
-                  {program.command ?? `PID ${program.pids[0]}`} {amount(program.usage)}{" "}
-                  <span class="dim">
-                    {[program.user, workloadLabel(program.workload)].filter(Boolean).join(", ")}
-                  </span>
-                </div>
-              ))}
-              {saturated && users.length > 0 && (
-                <div class="dim">
-                  By user: {users.map(({ user, usage }) => `${user} ${amount(usage)}`).join(", ")}
-                </div>
-              )}
-            </td>
-          )}
-        </tr>
-      ))}
-    </>
   );
 }
