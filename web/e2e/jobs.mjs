@@ -33,6 +33,7 @@ try {
   await checkOnlyTheOwnerCancels(page, byMemory);
   await checkJobThatStartsMeanwhile(page, holder, byModel);
   await checkEachNodeHasItsOutcome(page, holder);
+  await checkDiagnosis(page, holder);
   await checkFilters(page);
   assert.deepEqual(violations, { externalRequests: [], errors: [] });
 } finally {
@@ -55,6 +56,7 @@ async function checkReasons(page, byModel, byMemory) {
   await fact(page, "Place in the queue").getByText("1", { exact: true }).waitFor();
   await fact(page, "Request").getByText('1 GPU (model "a100"), 1 CPU').waitFor();
   await page.getByText("Other jobs hold what it needs").waitFor();
+  assert.equal(await page.getByRole("region", { name: "Diagnosis" }).count(), 0);
 
   await peermon("drain", "gpu-1", "--reason", "new disk", "--for", "1h");
   await until("the job is blocked", async () => (await api("jobs/waiting")).jobs[1].is_blocked);
@@ -122,6 +124,57 @@ async function checkEachNodeHasItsOutcome(page, id) {
   await page.getByRole("row", { name: /gpu-2 failed exit 3/ }).waitFor();
   await page.getByRole("row", { name: /gpu-1 finished exit 0/ }).waitFor();
   await page.unroute("**/jobs/report?*");
+}
+
+/** The job has slept on an imitated GPU, so this adds usage and causes to its real report. */
+async function checkDiagnosis(page, id) {
+  const diagnosis = page.getByRole("region", { name: "Diagnosis" });
+  await page.reload();
+  await diagnosis.getByText((await api(`jobs/why?id=${id}`)).summary[0]).waitFor();
+
+  const job = await api(`jobs/report?id=${id}`);
+  const until = Math.floor(job.end);
+  const since = until - 600;
+  const usage = { cpus: [1, 2, 1], memory: [GIB, GIB, 2 * GIB] };
+  const report = {
+    ...job,
+    start: since,
+    end: Date.now() / 1000,
+    launch: {
+      ...job.launch,
+      start: since,
+      request: { ...job.launch.request, memory: 8 * GIB },
+      terms: { enforces_memory: true },
+    },
+    timeline: { ...usage, step: 200 },
+    nodes: [{ node: "gpu-1", state: job.state, timeline: usage }],
+    gpu_usage: [0, 1].map((index) => ({ node: "gpu-1", index, shared: index === 1 })),
+  };
+  const text = "It waited for <i>/data</i> for 10 min. The likely cause is rsync on gpu-4.";
+  const culprit = { node: "gpu-4", user: "bob", workload: { kind: "job", id: "4711" } };
+  const causes = [{ kind: "file_server", node: "gpu-1", since, until, culprit, text }];
+  const { promise: isReleased, resolve: release } = Promise.withResolvers();
+  await page.route("**/jobs/report?*", (route) => route.fulfill({ json: report }));
+  await page.route("**/jobs/why?*", async (route) => {
+    await isReleased;
+    await route.fulfill({ json: { job: id, summary: [text], causes, unanswered: [] } });
+  });
+
+  // The rest of the page does not wait for the diagnosis.
+  await page.reload();
+  await fact(page, "Memory limit").getByText("killed above 8.0 GiB").waitFor();
+  await page.getByRole("figure", { name: "GPU utilisation" }).scrollIntoViewIfNeeded();
+  await page.getByRole("img", { name: /gpu-1 GPU 0 0 %, gpu-1 GPU 1 0 %/ }).waitFor();
+  await diagnosis.getByText("Examining this job").waitFor();
+  release();
+  await checkLayouts(page, "diagnosis", diagnosis.getByText(text));
+
+  const href = (name) => diagnosis.getByRole("link", { name }).getAttribute("href");
+  const period = `at=${since + 300}&from=${since - 600}&to=${until + 600}`;
+  assert.equal(await href("Diagnose gpu-1"), `#/node/gpu-1?${period}`);
+  assert.equal(await href("Diagnose gpu-4"), `#/node/gpu-4?${period}`);
+  assert.equal(await href("Job 4711"), "#/jobs/4711?user=bob");
+  await page.unrouteAll();
 }
 
 async function checkFilters(page) {

@@ -9,7 +9,8 @@ import { compareUrl } from "../compare";
 import { formatCpus, Usage } from "../workloads/parts";
 import { Cancel } from "./cancel";
 import { formatRequest, formatTime, type Job, jobUrl, StateText } from "./parts";
-import { Gpus, Nodes, Timeline } from "./usage";
+import { Gpus, GpuTimeline, Nodes, Timeline } from "./usage";
+import { JobWhy } from "./why";
 
 const POLL_INTERVAL_MS = 10_000;
 const DIFFERENCES_MAX = 8;
@@ -36,17 +37,24 @@ export function JobPage({ id, user }: { id: string; user: string | null }) {
         {job?.launch && <Cancel job={job} read={read} onDone={status.reload} />}
         <Command text={`peermon job ${shellQuote(id)}`} description="for this report" />
       </section>
+      {job && hasRun(job) && <JobWhy key={job.state} job={job} user={user} />}
       {job && <Nodes job={job} />}
       {!!job?.gpu_usage?.length && <Gpus job={job} />}
       {!!job?.nodes.length && (
         <div class="panel-grid">
           <Timeline job={job} of="cpus" />
           <Timeline job={job} of="memory" />
+          {!!job.gpu_usage?.length && <GpuTimeline job={job} />}
         </div>
       )}
     </>
   );
 }
+
+const isUnplaced = ({ launch, nodes }: Job) =>
+  !!launch && !launch.nodes && !launch.parts?.length && !nodes.length;
+
+const hasRun = (job: Job) => job.state !== "waiting" && !isUnplaced(job);
 
 function Summary({ job }: { job: Job }) {
   return (
@@ -87,8 +95,8 @@ function Summary({ job }: { job: Job }) {
 function facts(job: Job): Record<string, ComponentChildren> {
   const { launch, waiting } = job;
   const outcome = job.state === launch?.state ? launch.outcome?.text : null;
-  const isUnplaced = !!launch && !launch.nodes && !launch.parts?.length && !job.nodes.length;
-  const waited = launch && !isUnplaced ? launch.start! - launch.submitted! : 0;
+  const isPlaced = !isUnplaced(job);
+  const waited = launch && isPlaced ? launch.start! - launch.submitted! : 0;
   return {
     User: job.user && <a href={`#/jobs?${new URLSearchParams({ user: job.user })}`}>{job.user}</a>,
     State: <StateText state={job.state} />,
@@ -97,9 +105,10 @@ function facts(job: Job): Record<string, ComponentChildren> {
     Status: waiting ? null : launch?.note,
     Nodes: launch?.nodes,
     Request: waiting?.needs || formatRequest(launch?.request),
-    [isUnplaced ? "Submitted" : "Start"]: u.localTime(job.start),
-    Waited: isUnplaced ? formatTime(job) : waited >= 1 ? u.seconds(waited) : null,
-    Time: isUnplaced ? null : formatTime(job),
+    "Memory limit": memoryLimit(launch),
+    [isPlaced ? "Start" : "Submitted"]: u.localTime(job.start),
+    Waited: !isPlaced ? formatTime(job) : waited >= 1 ? u.seconds(waited) : null,
+    Time: isPlaced ? formatTime(job) : null,
     "Time limit": launch?.terms?.time_limit ? u.seconds(launch.terms.time_limit) : null,
     "Room at the latest": waiting?.free_by ? u.localTime(waiting.free_by) : null,
     "Mean CPUs":
@@ -112,6 +121,13 @@ function facts(job: Job): Record<string, ComponentChildren> {
     "OOM kills": job.oom_kills,
     Imbalance: job.imbalance == null ? null : u.percent(job.imbalance),
   };
+}
+
+/** Says whether the memory that a job of `peermon run` has asked for is also its limit. */
+function memoryLimit(launch: Job["launch"]): string | null {
+  const memory = launch?.request?.memory;
+  if (!memory) return null;
+  return launch.terms?.enforces_memory ? `killed above ${u.bytes(memory)}` : "not enforced";
 }
 
 function Reason({ waiting }: { waiting: NonNullable<Job["waiting"]> }) {

@@ -3,11 +3,12 @@
 import { useMemo } from "preact/hooks";
 import { Prose } from "../../components";
 import { DataTable, numeric, secondary, wideOnly, wrapped } from "../../components/data-table";
-import { PanelBox } from "../../components/panels";
+import { LivePanel, PanelBox } from "../../components/panels";
 import type { Line } from "../../components/panels/types";
 import { nodeUrl } from "../../dom";
 import * as u from "../../units";
 import { formatCpus, Usage } from "../workloads/parts";
+import { gpuQuery } from "./gpu-query";
 import { type Job, StateText } from "./parts";
 
 const CHARTS = {
@@ -35,6 +36,21 @@ export function Timeline({ job, of }: { job: Job; of: keyof typeof CHARTS }) {
   return (
     <PanelBox panel={{ title, stacked: true, queries: [] }} loaded={{ frame, warnings: [] }} />
   );
+}
+
+/** Draws the utilisation of each GPU from the history of the job's nodes. */
+export function GpuTimeline({ job }: { job: Job }) {
+  const gpus = job.gpu_usage ?? [];
+  const panel = {
+    title: gpus.some(({ shared }) => shared) ? "GPU utilisation by this job" : "GPU utilisation",
+    queries: [{ expr: gpuQuery(job.id, gpus), legend: "{{instance}} GPU {{gpu}}" }],
+    unit: "ratio",
+    max: 1,
+    width: 24,
+  };
+  const range = { from: Math.floor(job.start), to: Math.floor(job.end) };
+  const nodes = [...new Set(gpus.map(({ node }) => node))].join(",");
+  return <LivePanel panel={panel} scope={{ range, nodes, bindings: new Map() }} />;
 }
 
 /** Lists the nodes, worst outcome first. One on which the job ended at once has no usage. */
