@@ -170,7 +170,10 @@ impl Health {
                 id,
                 at,
                 reaches_local,
-            } => self.peers.handle_probe(at, &id, reaches_local),
+                is_translated,
+            } => self
+                .peers
+                .handle_probe(at, &id, reaches_local, is_translated),
             Event::Member { .. } | Event::Zone { .. } => {
                 self.membership_changed = true;
                 return Some(event);
@@ -240,15 +243,15 @@ impl Health {
             self.probe_with_large_packets(engine, now, &mut due);
         }
         for id in due {
-            engine.probe(now, &id, is_reachable(self.peers.reachability(&id)));
+            engine.probe(now, &id, self.peers.verdict(&id));
         }
 
         if is_round_due {
-            for (id, reachability) in self.peers.take_changes() {
-                engine.set_reachable(&id, is_reachable(reachability));
+            for (id, _) in self.peers.take_changes() {
+                engine.set_reachable(&id, self.peers.verdict(&id));
             }
 
-            let result = self.connectivity_result(now);
+            let result = self.connectivity_result(engine, now);
             let improved = |r: &&Problem| {
                 r.probe == PEERS_PROBE
                     && (result.outcome == Outcome::Good || result.severity < r.severity)
@@ -299,16 +302,21 @@ impl Health {
     }
 
     /// Evaluates the `peers` probe. If most paths fail, the problem is probably local.
-    fn connectivity_result(&self, now: Instant) -> ProbeResult {
+    fn connectivity_result(&self, engine: &Engine, now: Instant) -> ProbeResult {
         let quorum = (self.peers.up() / 2).clamp(*QUORUM.start(), *QUORUM.end());
         let is_minority =
             |(reachable, total): (usize, usize)| total >= quorum && reachable * 2 < total;
+
+        let is_in_other_zone = |id: &NodeId| {
+            let signed = engine.signed_record_of(id);
+            signed.is_some_and(|signed| signed.record.zone != engine.record().zone)
+        };
 
         // Avoid scanning thousands of peers when none has a problem.
         let has_problems = self.peers.has_problems();
         let (message, severity) = if has_problems && is_minority(self.peers.inbound(now)) {
             ("unreachable from most peers", Severity::Avoid)
-        } else if has_problems && is_minority(self.peers.outbound()) {
+        } else if has_problems && is_minority(self.peers.expected_outbound(is_in_other_zone)) {
             // Stay eligible, because nodes in a minority partition can only use each other.
             ("cannot reach most peers", Severity::Degraded)
         } else {
@@ -393,14 +401,6 @@ fn probes_peers(engine: &Engine) -> bool {
 /// Returns whether `id` is a live member other than the local node.
 fn is_peer(engine: &Engine, id: &NodeId) -> bool {
     *id != engine.record().id && engine.up_since(id).is_some()
-}
-
-fn is_reachable(reachability: PeerStatus) -> Option<bool> {
-    match reachability {
-        PeerStatus::Unknown => None,
-        PeerStatus::Reachable => Some(true),
-        PeerStatus::Avoided(_) => Some(false),
-    }
 }
 
 /// Removes control characters and truncates to `max_bytes`. Truncated text ends in `...`, so that

@@ -5,7 +5,12 @@
 //! depend on it.
 
 use crate::Failure;
-use peermon_api::{BestNode, Connection, ConnectionExt, Error, GetNode, VerifyAddress};
+use crate::claiming::release;
+use crate::group::quote;
+use peermon_api::{
+    BestNode, BestQuery, BestResponse, Connection, ConnectionExt, Error, GetNode, VerifyAddress,
+};
+use std::collections::HashMap;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -13,26 +18,68 @@ use std::{fs, thread};
 
 /// Nodes that are checked at the same time.
 const THREADS_MAX: usize = 8;
+/// Selections that may each find further nodes unreachable.
+const ROUNDS_MAX: usize = 16;
 /// Time allowed for reading ssh's configuration, part of which is in the home directory.
 const SSH_CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
 const SSH_CONFIG_DIRECTORY: &str = "/etc/ssh/ssh_config.d";
 
-/// Returns a host for each node: its name, unless that leads elsewhere or `use_addresses` is set,
-/// and otherwise an address at which the node has proved its identity.
+/// Selects nodes with `select`, and returns them with a host for each. A node to which this one cannot connect, as
+/// behind NAT, gives way to the next best.
 ///
 /// # Errors
 ///
-/// Fails if a node needs an address and has none.
-pub(crate) fn connect_hosts(
+/// Fails if `select` does, or if no eligible node has a host.
+pub(crate) fn select_with_hosts(
     api: &dyn Connection,
-    nodes: &[BestNode],
+    query: &BestQuery,
     use_addresses: bool,
-) -> Result<Vec<String>, Failure> {
-    let hosts = host_of_each(api, nodes, use_addresses);
-    Ok(hosts.into_iter().collect::<Result<_, _>>()?)
+    mut select: impl FnMut(&BestQuery) -> Result<BestResponse, Failure>,
+) -> Result<(BestResponse, Vec<String>), Failure> {
+    let mut query = query.clone();
+    let mut hosts = HashMap::new();
+    let mut unreachable = Vec::new();
+    let mut first_error: Option<Error> = None;
+    let conditions = query.conditions.clone();
+    for _ in 0..ROUNDS_MAX {
+        let response = match select(&query) {
+            Ok(response) if response.best.is_empty() && first_error.is_some() => break,
+            Err(_) if first_error.is_some() => break,
+            response => response?,
+        };
+        let new = Vec::from_iter(
+            response
+                .best
+                .iter()
+                .filter(|node| !hosts.contains_key(&node.id))
+                .cloned(),
+        );
+        for (node, host) in new.iter().zip(host_of_each(api, &new, use_addresses)) {
+            match host {
+                Ok(host) => drop(hosts.insert(node.id.clone(), host)),
+                Err(error) => {
+                    unreachable.push(quote(&node.name));
+                    first_error.get_or_insert(error);
+                }
+            }
+        }
+        if let Some(found) = response
+            .best
+            .iter()
+            .map(|node| hosts.get(&node.id).cloned())
+            .collect()
+        {
+            return Ok((response, found));
+        }
+        release(api, response.claims.iter().map(|claim| claim.number));
+        let exclusion = format!("name not in ({})", unreachable.join(", "));
+        query.conditions = [conditions.clone(), vec![exclusion]].concat();
+    }
+    Err(first_error.expect("a node has been left out").into())
 }
 
-/// Like [`connect_hosts`], with a result for each node.
+/// Returns a host for each node: its name, unless that leads elsewhere or `use_addresses` is set,
+/// and otherwise an address at which the node has proved its identity.
 pub(crate) fn host_of_each(
     api: &dyn Connection,
     nodes: &[BestNode],

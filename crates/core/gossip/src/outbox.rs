@@ -86,6 +86,8 @@ pub enum Event {
         at: Instant,
         /// Whether the member considers this node reachable, if it knows.
         reaches_local: Option<bool>,
+        /// Whether it came from an address that the member does not have, as through NAT.
+        is_translated: bool,
     },
     /// Another machine uses this node's key, typically from a cloned disk image. The caller should
     /// generate a new key.

@@ -106,6 +106,8 @@ struct Peer {
     changed: bool,
     /// The peer has recovered, but the last probe still reported it as avoided.
     recovery_unreported: bool,
+    /// Whether its last probe came through NAT, so that probes to it may fail without any fault.
+    is_translated: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -321,8 +323,37 @@ impl Peers {
     }
 
     /// Records the report about the local node in an incoming probe.
-    pub fn handle_probe(&mut self, now: Instant, id: &NodeId, reaches_local: Option<bool>) {
-        activate(&mut self.peers, &mut self.active, now, id).record_report(now, reaches_local);
+    pub fn handle_probe(
+        &mut self,
+        now: Instant,
+        id: &NodeId,
+        reaches_local: Option<bool>,
+        is_translated: bool,
+    ) {
+        let peer = activate(&mut self.peers, &mut self.active, now, id);
+        peer.record_report(now, reaches_local);
+        peer.changed |= std::mem::replace(&mut peer.is_translated, is_translated) != is_translated;
+    }
+
+    /// Returns what a peer is told about its reachability. One behind NAT is never told that it is unreachable.
+    pub fn verdict(&self, id: &NodeId) -> Option<bool> {
+        let peer = self.peers.get(id)?;
+        match peer.reachability {
+            PeerStatus::Unknown => None,
+            PeerStatus::Reachable => Some(true),
+            PeerStatus::Avoided(_) => (!peer.is_translated).then_some(false),
+        }
+    }
+
+    /// Like [`Peers::outbound`], without those that need not be reachable: peers behind NAT, and those of other zones
+    /// that have never answered.
+    pub fn expected_outbound(&self, is_in_other_zone: impl Fn(&NodeId) -> bool) -> (usize, usize) {
+        let is_excused = |(id, peer): &(&NodeId, &Peer)| {
+            matches!(peer.reachability, PeerStatus::Avoided(_))
+                && (peer.is_translated || (peer.rtt.is_none() && is_in_other_zone(id)))
+        };
+        let (reachable, total) = self.outbound();
+        (reachable, total - self.active().filter(is_excused).count())
     }
 
     /// Records the gossip packets sent to a neighbour, and those lost, in about the last second.
@@ -481,6 +512,7 @@ impl Peer {
             is_lossy: false,
             changed: false,
             recovery_unreported: false,
+            is_translated: false,
         }
     }
 
@@ -830,7 +862,7 @@ mod tests {
     #[test]
     fn reports_expire_and_departed_peers_are_removed() {
         let mut tracker = peers(2);
-        tracker.handle_probe(at(1_000), &id(2), Some(false));
+        tracker.handle_probe(at(1_000), &id(2), Some(false), false);
         assert_eq!(
             (tracker.inbound(at(31_000)), tracker.inbound(at(31_001))),
             ((0, 1), (0, 0))

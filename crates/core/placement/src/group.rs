@@ -18,12 +18,19 @@ pub const BUILTIN_GROUPS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Returns the expression that matches a group. Names that are not built in refer to labels.
+/// Returns the expression that matches a group. Names that are not built in refer to labels, and
+/// `zone=NAME` also to a zone.
 pub fn condition(name: &str) -> String {
     if let Some((_, condition, _)) = BUILTIN_GROUPS.iter().find(|g| g.0 == name) {
         return (*condition).to_string();
     }
-    label_condition(name)
+    match name.strip_prefix("zone=") {
+        Some(zone) => format!(
+            "(zone == {0} || default(label.zone, \"\") == {0})",
+            quote(zone)
+        ),
+        None => label_condition(name),
+    }
 }
 
 /// Returns the expression that matches a label given as `KEY` or `KEY=VALUE`.

@@ -1,6 +1,6 @@
 use crate::Failure;
 use crate::claiming::{choose_request, parse_claim_seconds};
-use crate::hosts::connect_hosts;
+use crate::hosts::select_with_hosts;
 use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, sanitise, wrap};
 use crate::selection::{
     CountArg, SelectionArgs, no_eligible_nodes, parse_gpu_share, warn_if_busy, warn_if_too_few,
@@ -95,24 +95,23 @@ pub(crate) fn run(
         Ranking::Expression
     };
 
-    let response = match (args.claim, &args.service) {
-        (Some(_), _) => service.call(&choose_request(query.clone(), args.claim, None))?,
-        (None, Some(name)) => super::service::best_nodes(service, &query, name)?,
-        (None, None) => service.call(&query)?,
+    let select = |query: &BestQuery| match (args.claim, &args.service) {
+        (Some(_), _) => Ok(service.call(&choose_request(query.clone(), args.claim, None))?),
+        (None, Some(name)) => Ok(super::service::best_nodes(service, query, name)?),
+        (None, None) => Ok(service.call(query)?),
+    };
+    let prints_hosts = !args.json && !args.explain && (args.addresses || !output.screen.terminal);
+    let (response, hosts) = match prints_hosts {
+        true => select_with_hosts(service, &query, args.addresses, select)?,
+        false => (select(&query)?, Vec::new()),
     };
 
     match (args.json, args.explain) {
         (true, true) => output.json(&response)?,
         (true, false) => output.json(&response.best)?,
         (false, true) => explain(&response, ranking, output)?,
-        (false, false) if output.screen.terminal && !args.addresses => {
-            print_table(&response.best, ranking, output.out, output.screen)?;
-        }
-        (false, false) => {
-            for host in connect_hosts(service, &response.best, args.addresses)? {
-                output.line(&host)?;
-            }
-        }
+        (false, false) if prints_hosts => hosts.iter().try_for_each(|host| output.line(host))?,
+        (false, false) => print_table(&response.best, ranking, output.out, output.screen)?,
     }
 
     if response.best.is_empty() {

@@ -7,7 +7,7 @@ use crate::Failure;
 use crate::claiming::ClaimArgs;
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
-use crate::hosts::connect_hosts;
+use crate::hosts::select_with_hosts;
 use crate::output::{Cell, Column, Output, Table, number};
 use crate::selection::{parse_count, select_nodes};
 use clap::Parser;
@@ -144,13 +144,22 @@ impl CommonArgs {
         }
     }
 
-    fn list(
+    fn select(
         &self,
         service: &dyn Connection,
+        query: &BestQuery,
+    ) -> Result<(BestResponse, Vec<String>), Failure> {
+        select_with_hosts(service, query, self.addresses, |query| {
+            select_nodes(service, query)
+        })
+    }
+
+    fn list(
+        &self,
+        hosts: &[String],
         response: &BestResponse,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
-        let hosts = connect_hosts(service, &response.best, self.addresses)?;
         if !self.verbose {
             return hosts.iter().try_for_each(|h| output.line(h));
         }
@@ -191,9 +200,8 @@ impl SmarterSsh {
             .common
             .query(self.n.unwrap_or(1), BestQuery::default().mem_delta);
         if self.info || self.n.is_some() || self.common.verbose {
-            return self
-                .common
-                .list(service, &select_nodes(service, &query)?, output);
+            let (response, hosts) = self.common.select(service, &query)?;
+            return self.common.list(&hosts, &response, output);
         }
 
         let login = ssh::Login {
@@ -217,7 +225,9 @@ impl AutoMpiGen {
 
     fn run_with(&self, service: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
         let n = if self.cpus { BestQuery::N_MAX } else { self.n };
-        let mut response = select_nodes(service, &self.common.query(n, HOSTFILE_MEM_DELTA))?;
+        let (mut response, mut hosts) = self
+            .common
+            .select(service, &self.common.query(n, HOSTFILE_MEM_DELTA))?;
 
         if self.cpus {
             let mut found = 0;
@@ -228,6 +238,7 @@ impl AutoMpiGen {
             }
             response.best.truncate(taken);
             response.nodes.truncate(taken);
+            hosts.truncate(taken);
             if found < self.n {
                 output.hint(&format!(
                     "The {taken} eligible nodes have only {found} of {} requested CPUs.",
@@ -243,11 +254,11 @@ impl AutoMpiGen {
         }
 
         if self.common.verbose || self.info {
-            self.common.list(service, &response, output)?;
+            self.common.list(&hosts, &response, output)?;
         }
         match &self.file {
             _ if self.info => Ok(()),
-            Some(file) => self.write(service, file, &response),
+            Some(file) => self.write(hosts, file, &response),
             None if self.common.verbose => Ok(()),
             None => Err(Failure::new(
                 "missing hostfile; use `autompigen -n 4 hosts`, or -i to list the nodes",
@@ -257,7 +268,7 @@ impl AutoMpiGen {
 
     fn write(
         &self,
-        service: &dyn Connection,
+        hosts: Vec<String>,
         file: &Path,
         response: &BestResponse,
     ) -> Result<(), Failure> {
@@ -268,7 +279,6 @@ impl AutoMpiGen {
                 self.slots
             }
         };
-        let hosts = connect_hosts(service, &response.best, self.common.addresses)?;
         let lines: Vec<_> = hosts
             .into_iter()
             .zip(&response.nodes)

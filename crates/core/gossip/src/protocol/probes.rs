@@ -193,6 +193,7 @@ impl Probes {
                 id: member.record().id,
                 at: now,
                 reaches_local: packet.reachable,
+                is_translated: !member.record().has_address(from.ip().to_canonical()),
             });
             cx.members.probe_status(h).reachable()
         });
@@ -253,6 +254,7 @@ mod tests {
             id: cx.record().id,
             at: START,
             reaches_local: Some(true),
+            is_translated: false,
         };
         assert_eq!(events(&mut peer), [probed]);
         let acked = Event::ProbeAcked {

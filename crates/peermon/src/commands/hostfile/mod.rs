@@ -6,7 +6,7 @@ mod format;
 use crate::Failure;
 use crate::claiming::{ClaimArgs, release_on_error};
 use crate::duration::whole_seconds;
-use crate::hosts::connect_hosts;
+use crate::hosts::select_with_hosts;
 use crate::output::Output;
 use crate::selection::{CountArg, SelectionArgs, select_nodes, too_few, warn_if_too_few};
 use clap::ValueEnum;
@@ -157,10 +157,10 @@ pub(crate) fn run(
     }
 
     let mut members = Vec::new();
-    let response = select(args, service, &mut members, output)?;
+    let (response, hosts) = select(args, service, &mut members, output)?;
     let mut text = release_on_error(service, &response, || {
         check_count(args, service, &response)?;
-        let text = render(args, service, &response)?;
+        let text = render(args, &response, hosts)?;
         match &args.file {
             Some(path) => file::replace(path, &text)?,
             None => write!(output.out, "{text}")?,
@@ -175,16 +175,17 @@ pub(crate) fn run(
     let mut warned = false;
     loop {
         std::thread::sleep(Duration::from_secs(u64::from(seconds)));
-        let refreshed = select(args, service, &mut members, output).and_then(|response| {
-            let new = render(args, service, &response)?;
-            // Tied nodes are shuffled on every request; a new order is not a change.
-            if !file::same_lines(&text, &new) || !path.exists() {
-                file::replace(path, &new)?;
-                text = new;
-                warn_if_too_few(args.count.n, response.best.len(), output).ok();
-            }
-            Ok(())
-        });
+        let refreshed =
+            select(args, service, &mut members, output).and_then(|(response, hosts)| {
+                let new = render(args, &response, hosts)?;
+                // Tied nodes are shuffled on every request; a new order is not a change.
+                if !file::same_lines(&text, &new) || !path.exists() {
+                    file::replace(path, &new)?;
+                    text = new;
+                    warn_if_too_few(args.count.n, response.best.len(), output).ok();
+                }
+                Ok(())
+            });
 
         match refreshed {
             Ok(()) => warned = false,
@@ -207,17 +208,16 @@ fn select(
     service: &dyn Connection,
     members: &mut Vec<String>,
     output: &mut Output<'_>,
-) -> Result<BestResponse, Failure> {
+) -> Result<(BestResponse, Vec<String>), Failure> {
     let query = BestQuery {
         include_nodes: true,
         ..args.selection.query(args.count.n)
     };
-    if args.watch.is_some() {
+    select_with_hosts(service, &query, args.addresses, |query| match args.watch {
         // Claiming on each refresh would push the next selection to other nodes.
-        select_sticky(service, &query, members)
-    } else {
-        args.claiming.choose(service, &query, output)
-    }
+        Some(_) => select_sticky(service, query, members),
+        None => args.claiming.choose(service, query, output),
+    })
 }
 
 /// Fails if there are too few nodes. A refresh of `--watch` accepts that, or the file would keep a dead node.
@@ -245,11 +245,7 @@ fn check_count(
 }
 
 /// Returns the hostfile text for the selected nodes.
-fn render(
-    args: &Args,
-    service: &dyn Connection,
-    response: &BestResponse,
-) -> Result<String, Failure> {
+fn render(args: &Args, response: &BestResponse, names: Vec<String>) -> Result<String, Failure> {
     if args.slots == Some(Slots::Claim) && response.claims.is_empty() {
         return Err(Failure::new(
             "--slots claim needs a claim, but none could be made; give a number instead",
@@ -266,7 +262,6 @@ fn render(
         (Some(Slots::Gpus), requested @ 1..) => Slots::Number(requested),
         (slots, _) => slots.unwrap_or(Slots::Cores),
     };
-    let names = connect_hosts(service, &response.best, args.addresses)?;
     let hosts: Vec<Host<'_>> = response
         .best
         .iter()
@@ -438,7 +433,8 @@ mod tests {
         let mut text = |service: &FakeService| {
             let mut text = String::new();
             let refresh = |o: &mut Output<'_>| {
-                text = render(&args, service, &select(&args, service, &mut members, o)?)?;
+                let (response, hosts) = select(&args, service, &mut members, o)?;
+                text = render(&args, &response, hosts)?;
                 Ok(())
             };
             capture(Screen::PIPE, refresh).2.expect("a list");
