@@ -58,6 +58,7 @@ fn start(cx: &Context) {
     scheduler::start(&manager);
     leases::start(&manager);
     balance::start(&manager);
+    placement::reach::start(&manager);
     edit::start(&manager);
     hosts::start(&manager);
     query::start(&manager);

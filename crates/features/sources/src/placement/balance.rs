@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A node publishes [`Pins`] only if it ranks first in a majority, no node is about to return, and
+//! - A node publishes [`Pins`] for load only if it ranks first in a majority, no node is about to return, and
 //!   every poller that it asked has answered.
 //! - Targets with the same [`placement::key`] move together, to a node that can poll all of them.
 //! - Each move lowers the higher of the two loads, so the moves stop while the loads are steady.
@@ -102,13 +102,17 @@ async fn balance(manager: &Manager) -> Result<(), Error> {
         return Ok(());
     }
     let jobs = Vec::from_iter(manager.resolved.lock().values().cloned());
-    let cluster = Cluster::new(&table, jobs.iter().map(|(job, _)| &**job));
+    let cluster = Cluster::new(&table, jobs.iter().map(|(job, _)| &**job))
+        .with_pins(manager.discovery.pins());
     let candidates = blocking(move || find_candidates(&jobs, &cluster)).await?;
     let units = find_units(manager, &table, &candidates).await?;
 
     let old = manager.discovery.pins();
     let mut pins = Pins::clone(&old);
-    pins.retain(|key, node| candidates.contains_key(key) && table.node(node).is_some());
+    pins.retain(|key, node| {
+        let key = key.strip_prefix(placement::SITE_PREFIX).unwrap_or(key);
+        candidates.contains_key(key) && table.node(node).is_some()
+    });
     let moves = blocking(move || choose_moves(units, base_loads(&table))).await?;
     if !moves.is_empty() {
         tracing::info!(
@@ -125,6 +129,15 @@ async fn balance(manager: &Manager) -> Result<(), Error> {
 
 /// Returns whether this node ranks first in a majority in which no node is about to return.
 fn is_responsible(table: &Snapshot) -> bool {
+    let members = NodeSelector::all().select(table);
+    let mut away = members
+        .into_iter()
+        .filter(|node| !node.is_off() && node.state != MemberState::Alive);
+    publisher(table) == Some(table.me) && !away.any(duty::is_expected)
+}
+
+/// Returns the node that publishes the pins: the first of a majority.
+pub(super) fn publisher(table: &Snapshot) -> Option<NodeId> {
     let members = NodeSelector::all()
         .select(table)
         .into_iter()
@@ -134,9 +147,7 @@ fn is_responsible(table: &Snapshot) -> bool {
     let first = duty::assign(duty::Duty::Poll(PINS_KEY), 1, &alive, |node| {
         duty::Candidate::of(node)
     });
-    alive.len() > others.len().max(1)
-        && !others.into_iter().any(duty::is_expected)
-        && first[0].record.id == table.me
+    (alive.len() > others.len().max(1)).then(|| first[0].record.id)
 }
 
 /// Returns the load that each node counts as having besides its targets, which makes those that stay on fill first.

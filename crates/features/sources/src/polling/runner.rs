@@ -118,6 +118,8 @@ pub(crate) struct Runner {
     status: Mutex<Status>,
     /// Whether the target has moved to another node or has new settings, so that no further scrape may begin.
     is_leaving: AtomicBool,
+    /// Whether it has been polled, and has never answered.
+    is_unreached: AtomicBool,
     /// Whether a scrape has begun, and is not yet published.
     is_scraping: watch::Sender<bool>,
     /// Ends the wait for the first scrape.
@@ -205,6 +207,7 @@ impl Runner {
             pool: Arc::clone(pool),
             status: Mutex::new(status),
             is_leaving: AtomicBool::default(),
+            is_unreached: AtomicBool::default(),
             is_scraping: watch::Sender::default(),
             scrape_now: Notify::new(),
         })
@@ -234,6 +237,12 @@ impl Runner {
     /// Returns whether the last poll failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.status.lock().view.state == SourceState::Failed
+    }
+
+    /// Returns whether the target is on another machine, which has never answered this runner.
+    pub(crate) fn is_unreached(&self) -> bool {
+        self.is_unreached.load(Ordering::Relaxed)
+            && matches!(self.location, Location::Member | Location::Outside)
     }
 
     /// Sets whether the runner is about to be stopped. A scrape that has begun continues, but no other begins.
@@ -347,6 +356,8 @@ impl Runner {
                 self.pool.contact.handle_answer(self.location);
             }
             was_silent = is_silent && is_reading;
+            self.is_unreached
+                .store(is_silent && answered.is_none(), Ordering::Relaxed);
 
             if is_reading {
                 self.set_withheld(false);

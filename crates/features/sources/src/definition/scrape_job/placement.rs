@@ -6,7 +6,8 @@
 //!
 //! - Nodes with the same job, table and pins choose the same poller.
 //! - A target has a poller as long as a selected node is alive and can read the job's secrets.
-//! - A pin applies only while its node can poll the target. Otherwise hashing decides.
+//! - A pin applies only while its node can poll the target. Otherwise hashing decides, within the site of the
+//!   target's [`site_key`] if that is pinned.
 //! - An address that is local to the job's home is never requested from another machine.
 //!
 //! # Design
@@ -25,13 +26,15 @@ use crate::placement::discovery::Pins;
 use crate::polling::contact::Location;
 use peermon_model::names::{INSTANCE, JOB, NODE_JOB};
 use peermon_model::{
-    LabelSet, MemberState, NodeEntry, NodeId, PolledTarget, Snapshot, Value, duty,
+    LabelSet, MemberState, NodeEntry, NodeId, PolledTarget, Record, Snapshot, Value, duty,
 };
 use peermon_outbound::{host_in, is_loopback};
 use peermon_runtime::{NodeSelector, Readers};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
+
+pub(crate) const SITE_PREFIX: &str = "site of ";
 
 /// What placement needs of the cluster table. It changes far less often.
 #[derive(Clone, PartialEq, Debug)]
@@ -61,6 +64,35 @@ pub(crate) struct Member {
     /// The name and the addresses of its host.
     aliases: Vec<String>,
     own_names: Option<OwnNames>,
+    site: Site,
+}
+
+/// The nodes of one zone and one subnet, which are taken to reach the same targets.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Site {
+    zone: String,
+    subnet: Option<IpAddr>,
+}
+
+impl Site {
+    pub(crate) fn of(record: &Record) -> Site {
+        Site {
+            zone: record.zone.to_string(),
+            subnet: record.address().map(|address| subnet(address.ip())),
+        }
+    }
+
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+        self.subnet == Some(subnet(address))
+    }
+}
+
+fn subnet(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        address if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() & !0xff).into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+    }
 }
 
 /// Finds the member that a host name or address means.
@@ -222,6 +254,7 @@ impl Member {
                 .collect(),
             aliases,
             own_names: OwnNames::of(record),
+            site: Site::of(record),
         }
     }
 
@@ -345,7 +378,7 @@ impl<'a> Placement<'a> {
                 let pin = self.hosts.cluster.pins.get(&key);
                 match pin.filter(|pin| nodes.iter().any(|member| member.id == **pin)) {
                     Some(pin) => *pin == node,
-                    None => is_first(&key, node, &nodes),
+                    None => is_first(&key, node, &self.at_pinned_site(&key, nodes)),
                 }
             }
         };
@@ -360,7 +393,10 @@ impl<'a> Placement<'a> {
             .has_one_owner()
             .then(|| self.pollers(target))?
         {
-            (Pollers::AnyOf(nodes), _) => Some(nodes.iter().map(|member| member.id).collect()),
+            (Pollers::AnyOf(nodes), _) => {
+                let nodes = self.at_pinned_site(&key(&self.job.spec, target), nodes);
+                Some(nodes.iter().map(|member| member.id).collect())
+            }
             (Pollers::Own(_), _) => None,
         }
     }
@@ -398,6 +434,21 @@ impl<'a> Placement<'a> {
             }));
         }
         all
+    }
+
+    /// Returns those of `nodes` that are at the site to which `key` is pinned, or all if there are none.
+    fn at_pinned_site(&self, key: &str, mut nodes: Vec<&'a Member>) -> Vec<&'a Member> {
+        let Cluster { pins, members, .. } = self.hosts.cluster;
+        let pin = (!pins.is_empty())
+            .then(|| pins.get(&site_key(key)))
+            .flatten();
+        let position =
+            pin.and_then(|pin| members.binary_search_by_key(pin, |member| member.id).ok());
+        let site = position.map(|position| &members[position].site);
+        if nodes.iter().any(|member| Some(&member.site) == site) {
+            nodes.retain(|member| Some(&member.site) == site);
+        }
+        nodes
     }
 
     fn is_candidate(&self, id: NodeId) -> bool {
@@ -582,6 +633,11 @@ pub(crate) fn key(spec: &Spec, target: &Target) -> String {
         Some(instance) => instance.into(),
         None => format!("{SETTINGS_PREFIX}{}", spec.name),
     }
+}
+
+/// Returns the key of the pin that keeps the targets of `key` at the site of a node.
+pub(crate) fn site_key(key: &str) -> String {
+    format!("{SITE_PREFIX}{key}")
 }
 
 fn is_first(key: &str, node: NodeId, nodes: &[&Member]) -> bool {
