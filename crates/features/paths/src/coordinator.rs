@@ -2,6 +2,7 @@
 
 use crate::api::{PathEvent, RunPathTest};
 use crate::local::Local;
+use crate::one_way;
 use crate::plan::{Plan, SubTest, check_duration};
 use crate::protocol::{Action, Open, Opened, STEP_MARGIN, Step, Target};
 use crate::store::Store;
@@ -42,12 +43,27 @@ pub(crate) async fn run(
 ) -> Result<Stream<PathEvent>, Error> {
     let cx = &local.cx;
     let plan = Plan::new(cx, &caller, &request).await?;
-    let (mut test, sessions) = Test::open(cx, &plan, request).await?;
     let planned = plan
         .subtests
         .iter()
         .filter(|(test, _)| !test.is_follow_up());
-    local.charge_user(&caller, planned.map(|(_, time)| *time).sum())?;
+    let planned = planned.map(|(_, time)| *time).sum();
+    if let [Some(a), Some(b)] = plan.nodes
+        && let Some(hidden) = one_way::hidden_end(cx, [a, b]).await
+    {
+        match one_way::run(cx, [a, b], hidden, &request).await {
+            // The usual test shows what is blocked.
+            Err(Error::Unavailable(reason)) => {
+                tracing::debug!(reason, "a member cannot visit the other end")
+            }
+            events => {
+                return events
+                    .and_then(|events| local.charge_user(&caller, planned).map(|()| events));
+            }
+        }
+    }
+    let (mut test, sessions) = Test::open(cx, &plan, request).await?;
+    local.charge_user(&caller, planned)?;
     tracing::info!(
         caller = %caller.principal,
         a = test.request.a,

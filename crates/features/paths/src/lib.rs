@@ -18,6 +18,7 @@ mod local;
 mod measure;
 mod mesh;
 mod network_checks;
+mod one_way;
 mod permit;
 mod plan;
 mod protocol;
@@ -49,6 +50,7 @@ fn start(cx: &Context) {
     link::start(cx);
     session::start(&local);
     mesh::start(&local);
+    one_way::start(&local);
     network_checks::start(&local);
     black_hole::start(&local);
     public::start(&local, &store);

@@ -5,11 +5,12 @@
 use crate::api::{MeshLink, MeshSchedule, MeshView, SetMeshSchedule, ShowMesh};
 use crate::local::{Local, Reflectors};
 use crate::measure::{Pattern, on_thread, probe};
+use crate::one_way;
 use crate::permit::can_be_peer;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use peermon_api::statement::SettingKey;
-use peermon_api::{Call, Caller, Error, Route};
+use peermon_api::{Call, Caller, Error, Route, find_node};
 use peermon_diagnosis::{OneWay, Probes};
 use peermon_model::Principal;
 use peermon_model::{
@@ -69,6 +70,7 @@ pub(crate) fn start(local: &Arc<Local>) {
     let mesh = Arc::new(Mesh {
         local: Arc::clone(local),
         links: Mutex::default(),
+        is_hidden: Mutex::default(),
     });
     local.cx.router.call(&mesh, Mesh::set);
     local.cx.router.call(&mesh, Mesh::show);
@@ -78,8 +80,10 @@ pub(crate) fn start(local: &Arc<Local>) {
 
 struct Mesh {
     local: Arc<Local>,
-    /// The latest result for each peer, and when its round began.
-    links: Mutex<BTreeMap<String, (MeshLink, Instant)>>,
+    /// The latest result for each peer, and when its round began. A peer behind NAT has no result.
+    links: Mutex<BTreeMap<String, (Option<MeshLink>, Instant)>>,
+    /// Whether each peer is behind NAT. One that has ever answered is not.
+    is_hidden: Mutex<BTreeMap<String, bool>>,
 }
 
 /// The reflector and the probing interval of each peer, by name.
@@ -189,7 +193,7 @@ impl Mesh {
             .links
             .lock()
             .values()
-            .map(|(link, _)| link.clone())
+            .filter_map(|(link, _)| link.clone())
             .collect())
     }
 
@@ -254,6 +258,9 @@ impl Mesh {
 
     async fn round(&self, mut peers: Peers, started: Instant) {
         self.links.lock().retain(|name, _| peers.contains_key(name));
+        self.is_hidden
+            .lock()
+            .retain(|name, _| peers.contains_key(name));
         // A throughput test would distort the results.
         if self.local.is_testing() {
             return;
@@ -275,10 +282,37 @@ impl Mesh {
                     sent: 1,
                     ..Probes::default()
                 });
-                let link = self.publish(&name, address, &probes, time, interval);
+                let is_hidden = self.is_hidden(&name, &probes).await;
+                let link =
+                    (!is_hidden).then(|| self.publish(&name, address, &probes, time, interval));
                 self.links.lock().insert(name, (link, started));
             })
             .await;
+    }
+
+    /// Returns whether the probes were lost because only the peer can open the way, so that its own measure the path.
+    async fn is_hidden(&self, name: &str, probes: &Probes) -> bool {
+        let cx = &self.local.cx;
+        if probes.rtt.is_some() {
+            self.is_hidden.lock().insert(name.into(), false);
+            return false;
+        }
+        let peer = find_node(&cx.host.table(), name)
+            .ok()
+            .filter(|node| is_live(node))
+            .map(|node| node.record.id);
+        let known = self.is_hidden.lock().get(name).copied();
+        match (peer, known) {
+            (None, _) => false,
+            (_, Some(is_hidden)) => is_hidden,
+            (Some(peer), None) => {
+                let is_hidden = one_way::hidden_end(cx, [peer, cx.host.id()]).await == Some(0);
+                self.is_hidden
+                    .lock()
+                    .extend(is_hidden.then(|| (name.into(), true)));
+                is_hidden
+            }
+        }
     }
 
     fn publish(

@@ -22,10 +22,7 @@ pub(crate) fn session(local: &Local, coordinator: NodeId, open: &Open) -> Result
     }
 
     if let Some(member) = open.member {
-        if member == table.me
-            || !has_address(&table, member, open.other)
-            || !can_be_peer(&table, open.other)
-        {
+        if !is_member_at(&table, member, open.other) {
             return Err(refuse(
                 local,
                 "does not know the other node by that address",
@@ -117,6 +114,11 @@ pub(crate) fn can_be_peer(table: &Snapshot, address: IpAddr) -> bool {
         return own.is_some_and(|own| own.iter().any(|own| own.ip().is_loopback()));
     }
     !address.is_unspecified() && !address.is_multicast() && address != Ipv4Addr::BROADCAST
+}
+
+/// Returns whether `member` is another node, and has this address.
+pub(crate) fn is_member_at(table: &Snapshot, member: NodeId, address: IpAddr) -> bool {
+    member != table.me && has_address(table, member, address) && can_be_peer(table, address)
 }
 
 /// Counts a refusal, and returns an error that says what this node `does`.

@@ -46,6 +46,13 @@ pub struct TicketUrl {
     ticket: String,
 }
 
+impl TicketUrl {
+    /// Returns the node's address, unless the URL has a name.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.authority.parse().ok()
+    }
+}
+
 impl FromStr for TicketUrl {
     type Err = Error;
 
@@ -114,7 +121,7 @@ fn resolve(url: &TicketUrl, ip_version: Option<u8>) -> Result<Vec<SocketAddr>, E
 }
 
 /// Spends the ticket, and returns the node's address and the connection for messages.
-async fn start(
+pub(crate) async fn start(
     addresses: &[SocketAddr],
     url: &TicketUrl,
     options: &RunPathTest,
@@ -174,12 +181,12 @@ async fn connect(addresses: &[SocketAddr]) -> Result<(SocketAddr, TcpStream), Er
 }
 
 /// Introduces this host, and then serves the node until it sends the report.
-async fn visit(
+pub(crate) async fn visit(
     address: SocketAddr,
     control: TcpStream,
     options: &RunPathTest,
     anonymize: bool,
-    on_progress: &mut dyn FnMut(usize, usize, &str),
+    on_progress: impl FnMut(usize, usize, &str),
 ) -> Result<Report, Error> {
     let (reader, mut writer) = control.into_split();
     let mut inbox = Inbox::new(reader, NODE_BYTES_MAX);
@@ -229,7 +236,7 @@ impl End {
         self: &Arc<Self>,
         mut inbox: Inbox,
         mut writer: OwnedWriteHalf,
-        on_progress: &mut dyn FnMut(usize, usize, &str),
+        mut on_progress: impl FnMut(usize, usize, &str),
     ) -> Result<Report, Error> {
         let silence_max = self.limits.max_duration + 2 * STEP_MARGIN;
         let mut steps = JoinSet::new();

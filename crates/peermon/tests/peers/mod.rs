@@ -3,6 +3,7 @@
 mod diagnostics;
 mod drill_down;
 mod reach;
+mod sites;
 
 use anyhow::{Result, ensure};
 use peermon_api::{

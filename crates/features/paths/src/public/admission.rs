@@ -16,6 +16,14 @@ pub(super) struct Admission {
     pub(super) requests: mpsc::Receiver<Request>,
     /// Reserves the node.
     pub(super) slot: OwnedMutexGuard<()>,
+    pub(super) guest: Option<Guest>,
+}
+
+/// A member that visits, because this node cannot connect to it.
+pub(super) struct Guest {
+    pub(super) name: String,
+    /// Whether it is A.
+    pub(super) is_first: bool,
 }
 
 /// Describes a visitor. The prefix of its name keeps it from posing as a node.

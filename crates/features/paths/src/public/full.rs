@@ -3,7 +3,7 @@
 //! The visitor is not trusted. It chooses options within the node's limits, but neither the steps nor any address:
 //! the node sends only on the visitor's own connections, and to the IP address from which they come.
 
-use super::admission::{Admission, clean, visitor_endpoint};
+use super::admission::{Admission, Guest, clean, visitor_endpoint};
 use super::request::Request;
 use crate::api::{PathEvent, RunPathTest};
 use crate::coordinator::{Driver, End, Test};
@@ -91,7 +91,7 @@ pub(super) async fn run(
         is_sending: Arc::default(),
     });
     let mut conversation = Box::pin(visit.converse(inbox, writer, unsent, admission.requests));
-    let test = Box::pin(visit.test(store, admission.slot, options, name, facts));
+    let test = Box::pin(visit.test(store, admission.slot, options, name, facts, admission.guest));
     let last = tokio::select! {
         report = test => match report {
             Ok(report) => ToVisitor::Event(PathEvent::Report(Box::new(report))),
@@ -181,16 +181,20 @@ impl Visit {
         options: RunPathTest,
         name: Option<String>,
         facts: Box<HostFacts>,
+        guest: Option<Guest>,
     ) -> Result<Report, Error> {
         let local = &self.local;
         let node = Endpoint {
             address: Some(self.own),
             ..local.endpoint(self.peer.ip()).await?
         };
-        let visitor = Endpoint {
+        let mut visitor = Endpoint {
             facts: clean_facts(*facts),
             ..visitor_endpoint(name.as_deref().unwrap_or("anonymous"), self.peer)
         };
+        if let Some(guest) = &guest {
+            visitor.name.clone_from(&guest.name);
+        }
         tracing::info!(
             visitor = visitor.name,
             "starting a path test with a visitor"
@@ -221,10 +225,13 @@ impl Visit {
                 .max_rate
                 .map(|rate| Arc::new(Throttle::new(rate.max(RATE_MIN)))),
         };
-        let ends = [
+        let mut ends = [
             End::new(node, Some(Box::new(node_end))),
             End::new(visitor, Some(Box::new(visitor_end))),
         ];
+        if guest.is_some_and(|guest| guest.is_first) {
+            ends.reverse();
+        }
         let subtests = plan::full_test(&options);
         let lifetime = subtests.iter().map(|(_, time)| *time).sum::<Duration>() + LIFETIME_MARGIN;
         let mut test = Test::new(options, ends, &[limits]);

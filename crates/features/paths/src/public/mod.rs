@@ -16,11 +16,13 @@ use crate::local::{Local, listen, random_id};
 use crate::measure::tcp::STREAMS_MAX;
 use crate::permit;
 use crate::store::Store;
-use admission::Admission;
+use admission::{Admission, Guest};
 use parking_lot::Mutex;
-use peermon_api::{Caller, Error};
+use peermon_api::{Call, Caller, Error, Route};
 use peermon_diagnosis::export;
+use peermon_model::NodeId;
 use request::Request;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -40,6 +42,21 @@ const QUEUE_MAX: usize = 2 * STREAMS_MAX as usize;
 const RECHECK: Duration = Duration::from_secs(5);
 const BUSY: &str = "the node is busy with another path test; try again in half a minute";
 
+/// The lifetime of a member's ticket, which it uses at once.
+const INVITATION_SECONDS: u32 = 20;
+
+/// Asks for a ticket for the calling member.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Invite {
+    /// Whether the member is A.
+    pub(crate) is_first: bool,
+}
+
+impl Call for Invite {
+    type Response = PathTicket;
+    const ROUTE: Route = Route::peer("paths/invite");
+}
+
 pub(crate) fn start(local: &Arc<Local>, store: &Arc<Store>) {
     let server = Arc::new(Server {
         local: Arc::clone(local),
@@ -48,6 +65,7 @@ pub(crate) fn start(local: &Arc<Local>, store: &Arc<Store>) {
         opened: tokio::sync::Notify::new(),
     });
     local.cx.router.call(&server, Server::create_ticket);
+    local.cx.router.peer_call(&server, Server::invite);
     local
         .cx
         .supervise("public path tests", &server, Server::maintain);
@@ -63,8 +81,8 @@ struct Server {
 #[derive(Default)]
 struct State {
     listening: Option<(SocketAddr, AbortOnDropHandle<()>)>,
-    /// The expiry of each unused ticket.
-    tickets: HashMap<String, Instant>,
+    /// The expiry of each unused ticket, and the member that it is for.
+    tickets: HashMap<String, (Instant, Option<Guest>)>,
     test: Option<RunningTest>,
 }
 
@@ -81,8 +99,32 @@ impl Server {
         _: Caller,
         request: CreatePathTicket,
     ) -> Result<PathTicket, Error> {
+        self.issue(request.ttl_seconds, None)
+    }
+
+    async fn invite(self: Arc<Self>, member: NodeId, request: Invite) -> Result<PathTicket, Error> {
+        let name = self
+            .local
+            .cx
+            .host
+            .table()
+            .node(&member)
+            .map(|node| node.record.name.to_string());
+        let guest = Guest {
+            name: name
+                .ok_or_else(|| permit::refuse(&self.local, "does not know the other node"))?,
+            is_first: request.is_first,
+        };
+        self.issue(INVITATION_SECONDS, Some(guest))
+    }
+
+    fn issue(
+        self: &Arc<Self>,
+        ttl_seconds: u32,
+        guest: Option<Guest>,
+    ) -> Result<PathTicket, Error> {
         self.local.require_enabled()?;
-        if !(1..=TTL_MAX_SECONDS).contains(&request.ttl_seconds) {
+        if !(1..=TTL_MAX_SECONDS).contains(&ttl_seconds) {
             return Err(Error::BadRequest(
                 "a ticket's lifetime must be from 1s to 24h".into(),
             ));
@@ -98,12 +140,12 @@ impl Server {
             address.set_ip(self.local.address());
         }
         let ticket = random_id::<16>()?;
-        let ttl = Duration::from_secs(request.ttl_seconds.into());
+        let ttl = Duration::from_secs(ttl_seconds.into());
         let url = format!("http://{address}/?ticket={ticket}");
         self.state
             .lock()
             .tickets
-            .insert(ticket, Instant::now() + ttl);
+            .insert(ticket, (Instant::now() + ttl, guest));
         self.opened.notify_one();
         Ok(PathTicket {
             url,
@@ -136,7 +178,9 @@ impl Server {
     fn is_needed(&self) -> bool {
         let config = self.local.config();
         let mut state = self.state.lock();
-        state.tickets.retain(|_, expires| *expires > Instant::now());
+        state
+            .tickets
+            .retain(|_, (expires, _)| *expires > Instant::now());
         state.test.take_if(|test| test.queue.is_closed());
         config.enabled && (config.browser || !state.tickets.is_empty() || state.test.is_some())
     }
@@ -230,7 +274,13 @@ impl Server {
                 "the ticket is invalid, used or expired; check that the URL is complete, or ask for a new one".into(),
             ))
         };
-        check(self.state.lock().tickets.get(ticket).copied())?;
+        check(
+            self.state
+                .lock()
+                .tickets
+                .get(ticket)
+                .map(|(expires, _)| *expires),
+        )?;
         let options = read_options()?;
         // A visitor may have asked that its output does not name the node.
         let slot = self.local.reserve().await.map_err(|error| match error {
@@ -239,7 +289,8 @@ impl Server {
         })?;
 
         let mut state = self.state.lock();
-        check(state.tickets.remove(ticket))?;
+        let (expires, guest) = state.tickets.remove(ticket).unzip();
+        check(expires)?;
         let secret = random_id::<16>()?;
         let (queue, requests) = mpsc::channel(QUEUE_MAX);
         state.test = Some(RunningTest {
@@ -251,6 +302,7 @@ impl Server {
             secret,
             requests,
             slot,
+            guest: guest.flatten(),
         };
         Ok((admission, options))
     }
