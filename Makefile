@@ -60,7 +60,7 @@ build-times: ## Build the daemon from scratch, and print where the time and the 
 	@dev/xtask/build-times.py "$(TARGET)"/build-times/{cargo-timings/cargo-timing.html,*/peermon}
 
 .PHONY: dist
-dist: ## Build the .deb, .rpm, tarball, container image, symbols and peermon-path in target/dist; ARCHITECTURES="x86_64 aarch64"
+dist: ## Build the .deb, .rpm, tarball, wheel, container image, symbols and peermon-path in target/dist; ARCHITECTURES="x86_64 aarch64"
 	@dev/xtask/deps.sh dist
 	@$(MAKE) --no-print-directory web
 	packaging/dist.sh $(ARCHITECTURES)

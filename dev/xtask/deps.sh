@@ -130,6 +130,7 @@ if [ "$level" = test ] || [ "$level" = long ] || [ "$level" = bench ]; then
     need curl curl
     need mypy mypy
     command -v micromamba >/dev/null || need shellcheck shellcheck # for `make check`
+    /usr/bin/python3 -c "import pandas" >/dev/null 2>&1 || missing+=(python3-pandas) # for the Python client
     need flit flit # builds the Python client
     /usr/bin/python3 -c "import pip, psutil" >/dev/null 2>&1 || missing+=(python3-pip python3-psutil)
     need chromium chromium
@@ -143,6 +144,11 @@ if [ "$level" = long ]; then
     need iptables iptables
     need /usr/lib/cni/dnsname golang-github-containernetworking-plugin-dnsname # resolves the names of services
     need qemu-system-x86_64 qemu-system-x86
+    need sudo sudo
+    need crontab cron
+    need pkcheck polkitd
+    need rpc.nfsd nfs-kernel-server # runs only in the emulator
+    [ -e /usr/lib/systemd/user/dbus.socket ] || missing+=(dbus-user-session)
     need smartctl smartmontools
     need ipmitool ipmitool
     need ipmi_sim openipmi

@@ -67,29 +67,61 @@ class Trust:
 
 
 def find_daemon() -> str | None:
-    """Return the system socket or the user's socket, like the command line, if a daemon listens.
+    """Return the first default socket at which a daemon listens, like the command line.
 
     The HTTP port is never a default: while the daemon is stopped, any local user can listen on it.
     """
-    user = os.getenv("XDG_RUNTIME_DIR") or os.getenv("XDG_STATE_HOME") or "~/.local/state"
-    for path in (SYSTEM_SOCKET, f"{os.path.expanduser(user)}/peermon/peermon.sock"):
+    own = os.geteuid()
+    by_hand = os.getenv("XDG_RUNTIME_DIR") or os.getenv("XDG_STATE_HOME") or "~/.local/state"
+    owners = {
+        SYSTEM_SOCKET: own,
+        local_socket(own): own,
+        f"{os.path.expanduser(by_hand)}/peermon/peermon.sock": own,
+    }
+    if (trusted := trusted_user()) is not None:
+        owners[local_socket(trusted)] = trusted
+
+    untrusted = None
+    for path, owner in owners.items():
         with socket.socket(socket.AF_UNIX) as probe:
             probe.settimeout(1)
             if probe.connect_ex(path) != 0:
                 continue
-        if path != SYSTEM_SOCKET and not is_private(Path(path)):
-            hint = "set XDG_RUNTIME_DIR to a directory of your own, or set PEERMON_API"
-            raise Error(f"another user can replace the socket {path}; {hint}", "unauthorised")
-        return path
+        if path == SYSTEM_SOCKET or is_private(Path(path), owner):
+            return path
+        untrusted = untrusted or path
+    if untrusted:
+        hint = "set XDG_RUNTIME_DIR to a directory of your own, or set PEERMON_API"
+        raise Error(f"another user can replace the socket {untrusted}; {hint}", "unauthorised")
     return None
 
 
-def is_private(path: Path) -> bool:
-    """Return whether only root and this user can replace any part of `path`."""
+def local_socket(uid: int) -> str:
+    """Return the socket of the daemon that a user has deployed."""
+    return f"/var/tmp/peermon-{uid}/peermon.sock"
+
+
+def trusted_user() -> int | None:
+    """Return the ID of the user that `peermon deploy trust` has named."""
+    directory = os.getenv("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    file = Path(directory, "peermon/trusted-user")
+    try:
+        import pwd  # Windows has none.
+
+        name = file.read_text("utf-8-sig").strip()
+        return pwd.getpwnam(name).pw_uid if is_private(file, os.geteuid()) else None
+    except (ImportError, OSError, KeyError, ValueError):
+        return None
+
+
+def is_private(path: Path, owner: int) -> bool:
+    """Return whether only root, this user and `owner` can replace any part of `path`."""
     for form in (path.absolute(), path.resolve()):
         for part in (form, *form.parents):
             file = part.lstat()
             is_open = file.st_mode & (stat.S_IWOTH | stat.S_ISVTX) == stat.S_IWOTH
-            if file.st_uid not in (0, os.geteuid()) or (stat.S_ISDIR(file.st_mode) and is_open):
+            if file.st_uid not in (0, os.geteuid(), owner) or (
+                stat.S_ISDIR(file.st_mode) and is_open
+            ):
                 return False
     return True

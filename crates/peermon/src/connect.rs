@@ -24,7 +24,13 @@ const KEY_FILE_BYTES_MAX: u64 = 4096;
 
 /// Returns a client for the configured daemon, or for the first one at a default location.
 pub(crate) fn connect(connection: &ConnectArgs) -> Result<Client, Failure> {
-    client(connection, find_target(connection)?, Timeouts::default())
+    let target = find_target(connection).map_err(|error| match peermon_client::trust::candidate() {
+        Some(user) if matches!(error, Error::Unavailable(_)) => Failure::new(format!(
+            "you have no daemon here, but {user} has one; to use it, run `peermon deploy trust {user}`"
+        )),
+        _ => error.into(),
+    });
+    client(connection, target?, Timeouts::default())
 }
 
 /// Like [`connect`], but does not wait for a daemon to start, and limits requests to `timeout`.
@@ -89,7 +95,7 @@ fn find_target(connection: &ConnectArgs) -> Result<Target, Error> {
 
 /// Returns whether this user's daemon has just written its PID file, which precedes API startup.
 fn is_daemon_starting() -> bool {
-    let file = DefaultPaths::for_current_user().state_dir.join(PID);
+    let file = DefaultPaths::for_current_user().own_state_dir().join(PID);
     let modified = std::fs::metadata(&file).and_then(|m| m.modified());
     let is_running = || {
         std::fs::read_to_string(&file).is_ok_and(|pid| Path::new("/proc").join(pid.trim()).exists())

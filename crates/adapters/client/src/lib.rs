@@ -26,6 +26,7 @@ mod http;
 mod socket;
 mod target;
 mod tls;
+pub mod trust;
 
 pub use client::{Client, Timeouts};
 pub use peermon_settings::AdminKey;

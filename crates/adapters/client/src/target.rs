@@ -1,6 +1,6 @@
 //! Parses and discovers daemon addresses.
 use crate::limits;
-use peermon_api::{Error, SYSTEM_SOCKET, user_socket};
+use peermon_api::{Error, SYSTEM_SOCKET, local_socket, user_socket};
 use std::env;
 use std::fmt;
 use std::fs;
@@ -85,19 +85,22 @@ impl Target {
         Ok(Target::Unix(path.into()))
     }
 
-    /// Returns the default addresses in search order: the system socket and the user's socket.
+    /// Returns the default addresses in search order: the system socket, the user's own sockets, and that of the
+    /// [trusted](crate::trust) user.
     ///
     /// The daemon's HTTP port is not among them. While the daemon is stopped, any local user can
     /// listen on it, receive tokens and forge answers.
     pub fn defaults() -> Vec<Target> {
-        let root = rustix::process::geteuid().is_root();
-        let user = if root {
-            None
-        } else {
-            user_socket(|name| env::var_os(name).map(PathBuf::from))
-        };
-        let system = PathBuf::from(SYSTEM_SOCKET);
-        [system].into_iter().chain(user).map(Target::Unix).collect()
+        let uid = rustix::process::geteuid();
+        let by_hand = user_socket(|name| env::var_os(name).map(PathBuf::from));
+        let own = [local_socket(uid.as_raw())].into_iter().chain(by_hand);
+        let paths = [SYSTEM_SOCKET.into()]
+            .into_iter()
+            .chain(own.filter(|_| !uid.is_root()));
+        paths
+            .map(Target::Unix)
+            .chain(crate::trust::target())
+            .collect()
     }
 
     /// Selects a daemon: `explicit` (`--api`), else `environment` (`PEERMON_API`), else the first
@@ -125,9 +128,13 @@ impl Target {
 
         let mut tried = Vec::new();
         let mut denied = None;
+        let mut untrusted = None;
         for candidate in candidates {
             match candidate.connect(limits::CONNECT_TIMEOUT) {
-                Ok(_) => return candidate.check_owner().map(|()| candidate.clone()),
+                Ok(_) => match candidate.check_owner() {
+                    Ok(()) => return Ok(candidate.clone()),
+                    Err(error) => untrusted = untrusted.or(Some(error)),
+                },
                 // An inaccessible directory gives the same error even if it contains no socket.
                 Err(e)
                     if e.kind() == io::ErrorKind::PermissionDenied && candidate.socket_exists() =>
@@ -144,14 +151,16 @@ impl Target {
                 "permission denied for the daemon at {candidate}; {hint}"
             )));
         }
-        Err(no_daemon(&tried.join(" or ")))
+        Err(untrusted.unwrap_or_else(|| no_daemon(&tried.join(" or "))))
     }
 
     /// Fails if this is a socket that another user could have created, as with `HOME=/tmp`. The
     /// system socket belongs to the daemon's user, in a directory that only root can create.
     fn check_owner(&self) -> Result<(), Error> {
         match self {
-            Target::Unix(path) if path != Path::new(SYSTEM_SOCKET) && !is_private(path) => {
+            Target::Unix(path)
+                if path != Path::new(SYSTEM_SOCKET) && !is_private(path, local_owner(path)) =>
+            {
                 Err(Error::Unauthorised(format!(
                     "another user can replace the socket {self}; set XDG_RUNTIME_DIR to a \
                      directory of your own, or select the socket with --api if you trust it"
@@ -197,9 +206,9 @@ impl Target {
     }
 }
 
-/// Returns whether every part of `path`, before and after resolving links, belongs to root or this
-/// user, and is in a directory where others cannot replace it.
-fn is_private(path: &Path) -> bool {
+/// Returns whether every part of `path`, before and after resolving links, belongs to root, this
+/// user or `other`, and is in a directory where others cannot replace it.
+pub(crate) fn is_private(path: &Path, other: Option<u32>) -> bool {
     const WORLD_WRITABLE: u32 = 0o002;
     const STICKY: u32 = 0o1000;
 
@@ -208,13 +217,22 @@ fn is_private(path: &Path) -> bool {
         fs::symlink_metadata(part).is_ok_and(|file| {
             let is_open =
                 file.is_dir() && file.mode() & (WORLD_WRITABLE | STICKY) == WORLD_WRITABLE;
-            [0, user].contains(&file.uid()) && !is_open
+            [0, user, other.unwrap_or(user)].contains(&file.uid()) && !is_open
         })
     };
     let forms = [std::path::absolute(path), path.canonicalize()];
     forms
         .into_iter()
         .all(|form| form.is_ok_and(|form| form.ancestors().all(is_trusted)))
+}
+
+/// Returns the user whose [`local_socket`] this is.
+fn local_owner(path: &Path) -> Option<u32> {
+    let name = path.parent()?.file_name()?.to_str()?;
+    name.strip_prefix("peermon-")?
+        .parse()
+        .ok()
+        .filter(|uid| local_socket(*uid) == path)
 }
 
 /// Returns the error for an unreachable daemon.

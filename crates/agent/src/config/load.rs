@@ -47,11 +47,18 @@ impl Config {
     ///
     /// Returns the first problem found, with its location.
     pub fn load(overrides: &Overrides) -> Result<Self, ConfigError> {
-        Self::load_with(
-            overrides,
-            &DefaultPaths::for_current_user(),
-            std::env::vars_os(),
-        )
+        let paths = DefaultPaths::for_current_user();
+        Ok(Self::load_with(overrides, &paths, std::env::vars_os())?.in_own_directory(false))
+    }
+
+    /// Like [`Config::load`], for a caller that will write the state directory. No other machine with the same home
+    /// directory then gets that one.
+    ///
+    /// # Errors
+    ///
+    /// See [`Config::load`].
+    pub fn load_and_claim(overrides: &Overrides) -> Result<Self, ConfigError> {
+        Ok(Self::load(overrides)?.in_own_directory(true))
     }
 
     /// Like [`Config::load`], with explicit default paths and environment.

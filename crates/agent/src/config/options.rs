@@ -161,7 +161,7 @@ options! {
         /// Private directory (mode 0700) for the node key, cluster keys, incarnation and
         /// known peers. Each daemon needs its own. If it is copied to another machine, one of
         /// the two generates a new identity. The default for non-root users is
-        /// $XDG_STATE_HOME/peermon.
+        /// $XDG_STATE_HOME/peermon, or machines/NAME in it if another machine has that.
         #[serde(with = "AnyPath")]
         state_dir: PathBuf = DefaultPaths::system().state_dir, Restart;
 
@@ -283,7 +283,7 @@ options! {
         listen: Vec<SocketAddr> = GOSSIP_LISTEN.to_vec(), Restart;
 
         /// Up to 4 addresses that peers use to reach this node, in order of preference. An
-        /// empty list follows the interface addresses. Set this behind NAT or to select a
+        /// empty list follows the interface addresses. Set this for a forwarded port or a chosen
         /// network.
         #[serde(with = "List::<Parsed<SocketAddr>, { limits::ADDRESSES_MAX }>")]
         advertise: Vec<SocketAddr> = Vec::new(), Reload;

@@ -1,4 +1,4 @@
-use peermon_api::{SYSTEM_SOCKET, user_socket};
+use peermon_api::{SYSTEM_SOCKET, user_socket, user_state};
 use std::env::var_os;
 use std::path::PathBuf;
 
@@ -34,7 +34,7 @@ impl DefaultPaths {
         let xdg_dir = |name: &str| absolute(name).map(|d| d.join("peermon"));
 
         let config = absolute("CONFIGURATION_DIRECTORY").or_else(|| xdg_dir("XDG_CONFIG_HOME"));
-        let state = absolute("STATE_DIRECTORY").or_else(|| xdg_dir("XDG_STATE_HOME"));
+        let state = absolute("STATE_DIRECTORY").or_else(|| user_state(&variable));
         let state = state.unwrap_or_else(|| home.join(".local/state/peermon"));
         let socket = absolute("RUNTIME_DIRECTORY")
             .map(|dir| dir.join("peermon.sock"))
@@ -48,6 +48,14 @@ impl DefaultPaths {
             socket,
             state_dir: state,
         }
+    }
+
+    /// Returns the state directory that this machine has by default. It differs in a home that several share.
+    pub fn own_state_dir(&self) -> PathBuf {
+        super::Config::defaults(self)
+            .in_own_directory(false)
+            .node
+            .state_dir
     }
 
     /// Returns the system-wide paths for root and per-user paths otherwise.

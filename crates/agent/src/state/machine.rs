@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const MACHINE: &str = "machine";
+pub(super) const MACHINE: &str = "machine";
 /// The directory to which a copy moves the files of the original.
 const ORIGINAL: &str = "original";
 /// What the node and its features store about one machine, besides the node key.
@@ -63,6 +63,28 @@ impl Machine {
             mac_addresses: mac_addresses(root),
             has_moved: false,
         })
+    }
+
+    /// Parses `NAME ID MAC...`.
+    #[cfg(test)]
+    pub(super) fn parse(text: &str) -> Machine {
+        let mut words = text.split(' ').map(String::from);
+        Machine {
+            name: words.next().expect("a name"),
+            id: words.next(),
+            mac_addresses: words.collect(),
+            has_moved: false,
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns whether this is the `recorded` machine, perhaps renamed, and not another that has the same home directory.
+    pub(super) fn continues(&self, recorded: &Machine) -> bool {
+        let has_same_id = self.id.is_some() && self.id == recorded.id;
+        self.name == recorded.name || (has_same_id && !self.has_other_hardware(recorded))
     }
 
     fn has_other_hardware(&self, other: &Machine) -> bool {
@@ -233,13 +255,7 @@ mod tests {
         let dir = TempDir::new();
         let path = dir.path().join("state");
         let start = |text: &str| {
-            let mut words = text.split(' ').map(String::from);
-            let machine = Machine {
-                name: words.next().expect("a name"),
-                id: words.next(),
-                mac_addresses: words.collect(),
-                has_moved: false,
-            };
+            let machine = Machine::parse(text);
             let state = StateDir::open(&path, None).expect("open");
             state.bind_to(machine, false).expect("bind");
             let cluster = state.cluster().expect("a cluster").policy().cluster;

@@ -15,6 +15,7 @@
 //! | `roster` | The last record of each member, which is shown while it is down |
 //! | `addresses` | The node's own addresses, at which a copy of the directory finds the original |
 //! | `machine` | The machine that the directory is on, by which a copy knows that it is one |
+//! | `machines/` | The state directories of other machines with the same home directory |
 //! | `original/` | What a copy has set aside |
 //! | `pid` | Process ID of the daemon using the directory |
 //!
@@ -22,6 +23,7 @@
 
 mod error;
 mod file;
+mod home;
 mod lock;
 mod machine;
 mod worker;

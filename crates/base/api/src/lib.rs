@@ -67,7 +67,9 @@ pub use peermon_model::Aggregation;
 pub use processes::*;
 pub use report::*;
 pub use series::{Series, SeriesQuery, SeriesResponse, SeriesSummary};
-pub use socket::{SYSTEM_SOCKET, user_socket};
+pub use socket::{
+    LOCAL_PARENT, SYSTEM_SOCKET, local_directory, local_socket, user_socket, user_state,
+};
 pub use stable_choice::choose_stably;
 pub use types::*;
 pub use view::{claims, find_node, list_nodes, select_nodes, zones};

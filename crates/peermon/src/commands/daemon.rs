@@ -116,10 +116,11 @@ pub(crate) fn run(
             .try_for_each(|line| output.line(line));
     }
 
-    let config = Config::load(&overrides(args, connection)?).map_err(failure_with_causes);
+    let flags = overrides(args, connection)?;
     if args.print_config {
-        return print_config(&config?, output);
+        return print_config(&Config::load(&flags).map_err(failure_with_causes)?, output);
     }
+    let config = Config::load_and_claim(&flags).map_err(failure_with_causes);
 
     #[cfg(feature = "updates")]
     {
@@ -168,20 +169,23 @@ fn read_config_leniently(args: &Args) -> (PathBuf, toml::Table) {
         flag.clone().or_else(from_environment)
     };
 
-    let file = given(&args.config, "PEERMON_CONFIG").unwrap_or(defaults.config);
+    let file = given(&args.config, "PEERMON_CONFIG").unwrap_or(defaults.config.clone());
     let bytes = file.is_file().then(|| std::fs::read(&file).ok()).flatten();
     let text = bytes.and_then(|bytes| peermon_model::text::decode(&bytes).ok());
     let table: Option<toml::Table> = text.and_then(|text| text.parse().ok());
     let table = table.unwrap_or_default();
     let state_dir = given(&args.state_dir, "PEERMON_STATE_DIR")
         .or_else(|| Some(table.get("state_dir")?.as_str()?.into()))
-        .unwrap_or(defaults.state_dir);
+        .unwrap_or_else(|| defaults.own_state_dir());
     (state_dir, table)
 }
 
 /// Starts the daemon and its frontends, and blocks until shutdown.
 fn serve(config: Config) -> Result<Stopped, Failure> {
     let _logging = peermon_agent::init_log(config.log);
+    let _local_directory = config
+        .prepare_local_directory()
+        .map_err(failure_with_causes)?;
     let socket = config.api.socket.clone();
     let api = config.api.clone();
     let dns = Some(config.dns.clone()).filter(|dns| !dns.listen.is_empty());

@@ -38,7 +38,7 @@ pub(super) struct Group {
 pub(super) const GROUPS: &[Group] = &[
     Group {
         heading: "Get started",
-        everyday: "demo daemon invite join",
+        everyday: "demo deploy daemon invite join",
         others: "completions help",
     },
     Group {

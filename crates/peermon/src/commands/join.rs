@@ -232,7 +232,7 @@ fn store_for_next_start(
         ..invitation.clone()
     };
     flags.features = peermon_agent::Features(crate::features::FEATURES);
-    let config = Config::load(&flags).map_err(|e| Failure::new(e.to_string()))?;
+    let config = Config::load_and_claim(&flags).map_err(|e| Failure::new(e.to_string()))?;
     let dir = &config.node.state_dir;
     store_invitation(dir, invitation).map_err(|e| Failure::new(e.to_string()))?;
 

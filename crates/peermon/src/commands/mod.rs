@@ -16,6 +16,7 @@ mod conventions;
 mod daemon;
 mod dashboard;
 mod demo;
+mod deploy;
 mod devices;
 #[cfg(feature = "dns")]
 mod dns;
@@ -108,6 +109,7 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     Daemon(Box<daemon::Args>),
     Demo(demo::Args),
+    Deploy(deploy::Args),
     Invite(invite::Args),
     Join(join::Args),
     Nodes(nodes::Args),
@@ -170,6 +172,7 @@ impl Command {
         match self {
             Command::Daemon(args) => daemon::run(&args, connection, output),
             Command::Demo(args) => demo::run(&args, output),
+            Command::Deploy(args) => deploy::run(&args, output),
             Command::Invite(args) => invite::run(&args, &connect(connection)?, output),
             Command::Join(args) => join::run(&args, connection, output),
             Command::Nodes(args) => nodes::run(&args, &connect(connection)?, output),

@@ -1,5 +1,6 @@
 //! Tests the packaged unit with systemd running as PID 1 in a container.
 
+mod deploy;
 mod features;
 mod fleet;
 mod packages;
@@ -63,6 +64,8 @@ rm -f var/lib/man-db/auto-update # indexing all manual pages is slow
 tr -d - < /proc/sys/kernel/random/uuid > etc/machine-id
 echo "$name" > etc/hostname
 hostname "$name"
+# Containers share the test's directory `home`, if it has one.
+[ ! -d "$dir/../home" ] || mount --bind "$dir/../home" home
 mount -t proc proc proc
 mount --bind -o ro proc/sys proc/sys
 mount -t sysfs -o ro sysfs sys

@@ -32,7 +32,7 @@ const MESSAGE_BYTES_MAX: usize = 4096;
 /// The length of a reason in a job's record.
 const REASON_BYTES_MAX: usize = 200;
 /// Settings that are meant for logins, with the values that a job needs. ssh has known these since 7.6.
-const OVERRIDES: [&str; 3] = [
+pub(in crate::commands) const OVERRIDES: [&str; 3] = [
     "RemoteCommand=none",
     "PermitLocalCommand=no",
     "LogLevel=INFO",
@@ -271,7 +271,9 @@ impl LoginError {
 }
 
 /// Returns ssh with the user's `options`. It never asks a question, and gives up on a dead host.
-pub(super) fn ssh_command<'a>(options: impl IntoIterator<Item = &'a String>) -> Command {
+pub(in crate::commands) fn ssh_command<'a>(
+    options: impl IntoIterator<Item = &'a String>,
+) -> Command {
     let mut ssh = Command::new("ssh");
     // ssh uses the first value of an option, so the user's options take precedence over later ones.
     ssh.args(["-o", "BatchMode=yes"]).args(options);

@@ -16,7 +16,7 @@ pub(super) mod login;
 mod plain;
 mod printer;
 mod ranks;
-mod remote;
+pub(super) mod remote;
 mod session;
 mod sharing;
 mod supervised;

@@ -8,7 +8,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 /// This program, even if an upgrade has replaced its file.
-pub(super) const OWN_EXECUTABLE: &str = "/proc/self/exe";
+pub(in crate::commands) const OWN_EXECUTABLE: &str = "/proc/self/exe";
 /// The exit status of [`supervisor`] if the node has no executable that the user can trust.
 pub(super) const NO_EXECUTABLE: i32 = 97;
 
@@ -49,7 +49,7 @@ pub(super) fn save_copy() -> OsString {
 }
 
 /// Builds a shell command. A single argument is used verbatim; several are quoted.
-pub(super) fn command_line(command: &[OsString]) -> OsString {
+pub(in crate::commands) fn command_line(command: &[OsString]) -> OsString {
     match command {
         [line] => line.clone(),
         words => {
@@ -81,7 +81,11 @@ fn own_size() -> u64 {
     std::fs::metadata(OWN_EXECUTABLE).map_or(0, |file| file.len())
 }
 
-fn script<'a>(text: &'a str, arguments: impl IntoIterator<Item = &'a str>) -> OsString {
+/// Returns the command that runs the POSIX script `text` with these arguments.
+pub(in crate::commands) fn script<'a>(
+    text: &'a str,
+    arguments: impl IntoIterator<Item = &'a str>,
+) -> OsString {
     let words = ["exec", "/bin/sh", "-c", text, "peermon"]
         .into_iter()
         .chain(arguments);
