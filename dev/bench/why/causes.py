@@ -146,11 +146,14 @@ class Nfs(Cause):
         self.light_reader = self.scene.start_service(
             self.scene.random.choice(self.scene.clients), f"read=/data/index span=32 direct=1 pause={self.between(1000, 3000)}"
         )
-        arguments = f"read=/data/samples span=128 direct=1 block={64 * self.between(1, 2)} compute=30 pause=300"
+        # The server's read-ahead would hide a busy disk from smaller reads.
+        arguments = f"read=/data/samples span=128 direct=1 block=512 compute=30 pause={self.between(400, 500)}"
         return self.scene.start_job(self.scene.node, REQUEST, arguments)
 
     def plant(self) -> Truth:
-        reader = self.scene.start_either(self.scene.clients[1], f"read=/data/archive span=384 block={1024 * self.between(1, 8)}")
+        # Large direct reads keep many requests in the server's queue.
+        arguments = f"read=/data/archive span=384 direct=1 block={1024 * self.between(8, 12)}"
+        reader = self.scene.start_either(self.scene.clients[1], arguments)
         # Linux does not count NFS traffic by process, so two readers on one client cannot be told apart.
         return Truth(("file_server",), "file_server", reader, is_node_enough=self.light_reader.node == reader.node)
 

@@ -56,6 +56,8 @@ def form(server: Machine, clients: list[Machine]) -> None:
 
 def mount(client: Machine) -> None:
     client.run(f"mkdir -p /data; mount -t nfs4 {SERVER}:/ /data")
+    # This fails if the mount has not reached the daemon's namespace.
+    client.run('grep -q " /data " "/proc/$(systemctl show --value --property MainPID peermon)/mounts"')
 
 
 def wait_until_alive(observer: Machine, machine: Machine) -> None:

@@ -47,6 +47,14 @@ HIDDEN = [
     "var/lib/peermon",
     "var/log",
 ]
+DELETED = [
+    # The host's name server cannot be reached.
+    "etc/resolv.conf",
+    # If systemd took the guest for a container, its services would miss new mounts.
+    ".dockerenv",
+    # All guests would have the host's ID.
+    "var/lib/dbus/machine-id",
+]
 # These only lengthen the boot.
 MASKED = ["udevd", "udev-trigger", "modules-load", "binfmt", "firstboot", "sysusers", "journal-catalog-update"]
 
@@ -145,8 +153,10 @@ def configure(root: Path, addresses: dict[str, str]) -> None:
         os.setxattr(root / name, "trusted.overlay.opaque", b"y")
     (root / "tmp").chmod(0o1777)
     (root / "var/lib/peermon").chmod(0o700)
-    # An overlay takes this device for a deleted file. The host's name server cannot be reached.
-    os.mknod(root / "etc/resolv.conf", stat.S_IFCHR, 0)
+    for name in DELETED:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        # An overlay takes this device for a deleted file.
+        os.mknod(root / name, stat.S_IFCHR, 0)
 
     for name, text in FILES.items():
         write(root / name, text)

@@ -4,6 +4,8 @@
 Emulated machines run the packaged daemon under systemd, and one of them is an NFS server. A trial starts bystanders and a
 job on a client, plants one cause, and asks about the job and its node. A calm trial plants nothing. A trial's cause and
 seed fix its programs, users, sizes and durations, so `--causes disk --seed 3 --trials 1` repeats the trial disk-3.
+
+Use an optimised binary. In the emulator, a debug build takes half of each guest's CPU, and disturbs the trials.
 """
 
 import argparse
