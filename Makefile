@@ -168,7 +168,7 @@ HUGE_PAGES := GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=0x40000
 BENCH_RUNS_DAEMONS := $(filter-out gossip placement,$(NAME))
 .PHONY: bench
 bench: $(if $(BENCH_RUNS_DAEMONS),$(RELEASE_BUILD)) ## Run a benchmark, or list them; NAME=site OPTIONS=--help PEERMON=FILE
-	@dev/xtask/deps.sh $(if $(BENCH_RUNS_DAEMONS),bench,build)
+	@dev/xtask/deps.sh $(if $(filter why,$(NAME)),long,$(if $(BENCH_RUNS_DAEMONS),bench,build))
 	@$(CARGO) build --locked --release -p peermon-bench
 	@$(if $(filter gossip,$(NAME)),$(HUGE_PAGES)) "$(TARGET)/release/peermon-bench" \
 		--peermon "$(RELEASE_BINARY)" $(or $(NAME),--help) $(OPTIONS)

@@ -42,6 +42,7 @@ hardware)
     condor=$(realpath -m "$target/htcondor")
     [ -d "$condor" ] || dev/xtask/unpack-debian.sh "$condor" trixie install condor base-files bash dash coreutils
     run_tests GUEST_PEERMON="$binary" CONDOR_ROOT="$condor"
+    dev/bench/why/job_cgroup.py --peermon "$binary"
     ;;
 packages | recipes)
     dev/xtask/deps.sh long

@@ -72,6 +72,9 @@ enum Benchmark {
     /// Two users' waiting jobs, against Slurm with fair share (root)
     #[command(disable_help_flag = true)]
     Jobs(Forwarded),
+    /// Planted causes of slow jobs, and what `peermon why` names (root, QEMU)
+    #[command(disable_help_flag = true)]
+    Why(Forwarded),
     /// Real daemons, against the simulator
     Scale {
         /// Cluster size
@@ -125,7 +128,8 @@ fn main() -> Result<()> {
         Benchmark::Alerts(length) => alerts::run(&peermon, length.get()),
         Benchmark::Path(length) => path::run(&peermon, length.get()),
         Benchmark::Comparisons(Forwarded { args }) => run_comparisons(&peermon, &args),
-        Benchmark::Jobs(Forwarded { args }) => run_jobs(&peermon, &args),
+        Benchmark::Jobs(Forwarded { args }) => run_script("jobs.py", &peermon, &args),
+        Benchmark::Why(Forwarded { args }) => run_script("why/run.py", &peermon, &args),
         Benchmark::Scale { nodes, length } => scale::run(&peermon, nodes, length.get()),
         Benchmark::Gossip(options) => gossip::run(&options),
         Benchmark::Placement(options) => placement::run(&options),
@@ -144,8 +148,8 @@ fn run_comparisons(peermon: &Path, args: &[String]) -> Result<()> {
     Err(cargo.exec().into())
 }
 
-fn run_jobs(peermon: &Path, args: &[String]) -> Result<()> {
-    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/jobs.py"));
+fn run_script(name: &str, peermon: &Path, args: &[String]) -> Result<()> {
+    let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(name));
     script.arg("--peermon").arg(peermon).args(args);
     Err(script.exec().into())
 }

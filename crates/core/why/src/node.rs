@@ -49,6 +49,20 @@ impl Moment {
         }
     }
 
+    /// Returns the last moment before a stop at `time`, within the same period unless the stop precedes that.
+    #[must_use]
+    pub fn before_stop(&self, time: i64) -> Moment {
+        let start = if self.bounds.start <= time {
+            self.bounds.start
+        } else {
+            0
+        };
+        Moment {
+            bounds: start..time,
+            ..Moment::at(time)
+        }
+    }
+
     /// Returns the last time that is read.
     fn horizon(&self) -> i64 {
         let end = self.focus.as_ref().map(|focus| focus.times.end + GAP_MAX);

@@ -136,7 +136,7 @@ fn choose(
                 && (index == 0 || one.resource() == Resource::Memory)
         });
         if is_led_up_to || worst.is_none_or(is_constant) {
-            return Some((since + outage::SILENCE_MAX, None));
+            return Some((since + outage::SILENCE_MAX + 1, None));
         }
     }
 

@@ -257,6 +257,9 @@ fn warning(found: &Explanation, question: &Question) -> Option<String> {
 /// Quotes the last kernel warning of a node that stopped.
 fn kernel_warning(found: &Explanation, question: &Question) -> Option<String> {
     let event = found.outage.and(found.kernel_warnings.last())?;
+    if event.message == peermon_api::kernel_log::HIDDEN {
+        return None;
+    }
     Some(format!(
         "Last kernel warning, {}: {}.",
         question.ago(event.time),

@@ -93,6 +93,11 @@ fn report_job(
     warn_unanswered(&found.unanswered, output)
 }
 
+/// A silence counts as an outage after this time.
+const NOTICE: std::time::Duration = std::time::Duration::from_secs(16);
+/// A search prefers a saturation that begins within its period.
+const LEAD: std::time::Duration = std::time::Duration::from_mins(1);
+
 /// Prints each paragraph, with the command that shows the evidence for it.
 fn print_job(found: &JobExplanation, output: &mut Output<'_>) -> Result<(), Failure> {
     for (index, text) in found.summary.iter().enumerate() {
@@ -103,17 +108,19 @@ fn print_job(found: &JobExplanation, output: &mut Output<'_>) -> Result<(), Fail
         let Some(cause) = found.causes.iter().find(|cause| cause.text == *text) else {
             continue;
         };
-        let (since, until) = (format_time(cause.since), format_time(cause.until));
-        let node = sanitise(&cause.node);
-        match cause.kind {
-            JobCauseKind::JobItself => {}
-            _ if since == until => {
-                output.line(&format!("  More: peermon why {node} --at '{since}'"))?
-            }
-            _ => output.line(&format!(
-                "  More: peermon why {node} --since '{since}' --until '{until}'"
-            ))?,
-        }
+        let times = match cause.kind {
+            JobCauseKind::JobItself => continue,
+            JobCauseKind::Crash => format!("--at '{}'", format_time(cause.since + NOTICE)),
+            _ => format!(
+                "--since '{}' --until '{}'",
+                format_time(cause.since - LEAD),
+                format_time(cause.until)
+            ),
+        };
+        output.line(&format!(
+            "  More: peermon why {} {times}",
+            sanitise(&cause.node)
+        ))?;
     }
     Ok(())
 }

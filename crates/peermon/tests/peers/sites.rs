@@ -63,7 +63,7 @@ fn public_node_is_healthy_and_selects_nodes_that_it_can_reach() {
 }
 
 #[test]
-#[ignore = "system: needs network namespaces"]
+#[ignore = "release/network: slow"]
 fn targets_move_to_the_site_that_reaches_them() {
     Cluster::test(
         || sites(2),
@@ -71,6 +71,7 @@ fn targets_move_to_the_site_that_reaches_them() {
             let host = &cluster.testbed.hosts()[2];
             let pages = tempfile::tempdir()?;
             let mut server = host.command("python3");
+            server.stderr(std::process::Stdio::null());
             let _server = Process::spawn(
                 server
                     .args(["-m", "http.server", "8000"])
@@ -108,7 +109,7 @@ fn targets_move_to_the_site_that_reaches_them() {
 }
 
 #[test]
-#[ignore = "system: needs network namespaces"]
+#[ignore = "release/network: slow"]
 fn path_to_a_node_behind_nat_is_measured_in_both_directions() {
     Cluster::test(
         || sites(1),

@@ -75,7 +75,8 @@ impl Lab {
     fn run(&self, user: &str, command: &str) -> Result<String> {
         let script = format!("cd; PATH=/home/old:$PATH; {command} 2>&1; echo status $?");
         let text = self.machines[0].run(&["runuser", "--user", user, "--", "sh", "-c", &script]);
-        text.map_err(anyhow::Error::msg)
+        text.inspect(|text| report(&format!("$ {command}\n{text}")))
+            .map_err(anyhow::Error::msg)
     }
 
     fn check(&self, user: &str, command: &str, expected: &[&str]) -> Result<String> {
@@ -110,7 +111,7 @@ fn user_deploys_shares_upgrades_and_removes_with_one_home_directory() -> Result<
         "gpu3: other machines cannot connect",
         "status 1",
     ];
-    report(&lab.check("ada", "peermon deploy 'gpu[1-4]'", &expected)?);
+    lab.check("ada", "peermon deploy 'gpu[1-4]'", &expected)?;
     gpu3.shell("nft delete table inet t")?;
     lab.check(
         "ada",
@@ -156,11 +157,11 @@ fn user_deploys_shares_upgrades_and_removes_with_one_home_directory() -> Result<
     ensure!(lab.run("ada", identities)? == before);
     lab.expect("peermon query 'max_over_time(app.kept[1h])'", "42")?;
 
-    report(&lab.check(
+    lab.check(
         "ada",
         "peermon deploy remove 'gpu[1-3]'",
         &["the history in /var/tmp/", "nothing was deleted"],
-    )?);
+    )?;
     lab.check("ada", "peermon nodes", &["status 0"])?;
     lab.check(
         "ada",
@@ -188,18 +189,18 @@ fn daemon_that_would_end_at_logout_or_cannot_start_is_reported() -> Result<()> {
     };
     gpu1.shell(FORBID_LINGERING)?;
     gpu1.shell("printf '[Login]\\nKillUserProcesses=yes\\n' > /etc/systemd/logind.conf; systemctl restart systemd-logind")?;
-    gpu2.shell("systemd-run python3 -m http.server 19811")?;
-    gpu2.wait_for_output(&["ss", "-ltn"], ":19811")?;
+    gpu2.shell("systemd-run -p User=bob /home/old/peermon daemon")?;
+    gpu2.wait_for_output(&["ss", "-ltn"], ":19810")?;
     gpu3.shell("printf '#!/bin/sh\\necho Linux riscv64\\n' > /usr/bin/uname")?;
 
     let expected = [
         "gpu1: the daemon will end when you log out",
         "gpu2: the daemon does not start",
-        "19811",
+        "19810",
         "gpu3: it runs Linux riscv64",
         "problems with gpu[1-3]",
     ];
-    report(&lab.check("ada", "peermon deploy --not-here 'gpu[1-3]'", &expected)?);
+    lab.check("ada", "peermon deploy --not-here 'gpu[1-3]'", &expected)?;
     ensure!(gpu2.shell("ls /home/ada/.local/lib/peermon/hosts")? == "gpu1\n");
     Ok(())
 }
@@ -216,7 +217,7 @@ fn sudo_installs_upgrades_and_removes_the_system_service() -> Result<()> {
     // The terminal gets the password once it is asked for.
     let with_password = |command: &str| {
         format!(
-            "rm -f /tmp/typed; {{ until grep -qs 'for sudo' /tmp/typed; do sleep 0.2; done; sleep 1; echo secret-word; }} | \
+            "rm -f /tmp/typed; {{ for _ in $(seq 600); do grep -qs 'for sudo' /tmp/typed && break; sleep 0.2; done; sleep 1; echo secret-word; }} | \
              script -qef -c '{command}' /tmp/typed"
         )
     };

@@ -5,6 +5,8 @@ set -euo pipefail
 
 chmod 755 /sys/fs/cgroup
 chmod 1777 /var/tmp
+chmod 666 /dev/pts/ptmx
+ln -s pts/ptmx /dev/ptmx
 printf '127.0.0.1 localhost\n%s\n' "$(cat /home/hosts)" >/etc/hosts
 uid=7001
 for user in ada bob; do

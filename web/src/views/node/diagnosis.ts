@@ -11,7 +11,6 @@ import type { Examined } from "../../components/panels/markers";
 import {
   chooseMoment,
   chosenMoment,
-  SILENCE_SECONDS,
   useMomentInUrl,
   withinOutage,
 } from "./moment";
@@ -89,5 +88,5 @@ function askedInOutage({ outage, is_now }: Explanation, at: number | null, range
   if (at) return Math.min(at, daemonTime());
   if (is_now) return null;
   const lastsToEnd = "to" in range && (outage!.until ?? Infinity) > range.to;
-  return lastsToEnd ? range.to : outage!.since + SILENCE_SECONDS;
+  return lastsToEnd ? range.to : withinOutage(outage!.since);
 }

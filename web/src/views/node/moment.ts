@@ -12,7 +12,7 @@ import { nodeUrl, route, setQuery } from "../../dom";
 const SECONDS_BEFORE = 1800;
 const SECONDS_AFTER = 600;
 /** A longer silence is an outage. The daemon describes one that it finds as of this long after. */
-export const SILENCE_SECONDS = 15;
+const SILENCE_SECONDS = 15;
 /** The state of an entry in the browser's history whose `worst` this page has written itself. */
 const SEARCHED = "searched";
 

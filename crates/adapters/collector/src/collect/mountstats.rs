@@ -58,6 +58,8 @@ metrics! {
 
 struct Mountstats {
     path: PathBuf,
+    /// The table of mounts, which has the servers' addresses.
+    table: PathBuf,
     /// By the labels of [`MOUNT`].
     previous: RateTracker<HashMap<LabelValues, Totals>>,
     omitted: usize,
@@ -93,6 +95,7 @@ struct Totals {
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Mountstats {
         path: setup.root.path("proc/self/mountstats"),
+        table: setup.root.path("proc/self/mounts"),
         previous: RateTracker::default(),
         omitted: 0,
     })
@@ -102,6 +105,13 @@ impl Collector for Mountstats {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let text = read_bounded(&self.path, FILE_BYTES_MAX)?.unwrap_or_default();
         let mut mounts = parse(&text);
+        if !mounts.is_empty() {
+            add_addresses(
+                &mut mounts,
+                &read_bounded(&self.table, FILE_BYTES_MAX)?.unwrap_or_default(),
+            );
+        }
+        let mut mounts = distinct(mounts);
         let totals = mounts.iter().map(|mount| (mount.labels(), mount.totals()));
         let previous = self.previous.replace(round.now, totals.collect());
         let earlier = |mount: &Mount| {
@@ -208,18 +218,6 @@ impl Mount {
     fn add_line(&mut self, key: &[u8], values: &[&[u8]]) {
         let numbers = Vec::from_iter(values.iter().map_while(|field| parse_u64(field)));
         match (key, values, &numbers[..]) {
-            (b"opts:", [options], _) => {
-                let options = lossy_str(options);
-                let value = |name| {
-                    options
-                        .split(',')
-                        .find_map(|option| option.strip_prefix(name))
-                };
-                self.address = value("addr=")
-                    .or(value("mountaddr="))
-                    .unwrap_or_default()
-                    .into();
-            }
             (b"bytes:", _, _) => self.bytes = numbers.into_iter().take(6).collect(),
             (b"xprt:", [protocol, ..], _) => self.protocol = lossy_str(protocol).into(),
             (
@@ -250,7 +248,7 @@ impl Mount {
     }
 }
 
-/// Returns the NFS mounts. Mounts of one export share their counters, so only that with the shortest path is kept.
+/// Returns the NFS mounts.
 fn parse(text: &[u8]) -> Vec<Mount> {
     let mut mounts = Vec::<Mount>::new();
     let mut is_nfs = false;
@@ -273,7 +271,29 @@ fn parse(text: &[u8]) -> Vec<Mount> {
             _ => {}
         }
     }
+    mounts
+}
 
+fn add_addresses(mounts: &mut [Mount], table: &[u8]) {
+    let mut addresses = HashMap::new();
+    for line in table.split(|byte| *byte == b'\n') {
+        if let [_, path, b"nfs" | b"nfs4", options, ..] = Vec::from_iter(split_fields(line))[..] {
+            let address = options
+                .split(|byte| *byte == b',')
+                .find_map(|option| option.strip_prefix(b"addr="));
+            addresses.insert(
+                lossy_str(&unescape(path)).into_owned(),
+                address.unwrap_or_default(),
+            );
+        }
+    }
+    for mount in mounts {
+        mount.address = lossy_str(addresses.get(&mount.path).copied().unwrap_or_default()).into();
+    }
+}
+
+/// Mounts of one export share their counters, so only that with the shortest path is kept.
+fn distinct(mut mounts: Vec<Mount>) -> Vec<Mount> {
     mounts.sort_by_key(|mount| std::cmp::Reverse(mount.path.len()));
     let key = |mount: &Mount| {
         (

@@ -5,6 +5,11 @@ use crate::select::Select;
 use crate::support::fixture;
 
 const FILE: &str = "proc/self/mountstats";
+const MOUNTS: (&str, &str) = (
+    "proc/self/mounts",
+    "nas:/ /data nfs4 rw,vers=4.2,clientaddr=10.77.0.2,addr=10.77.0.1 0 0\n\
+     nas:/scratch /data3 nfs rw,vers=3,mountaddr=10.77.0.1,addr=10.77.0.1 0 0\n",
+);
 
 fn recorded(name: &str) -> String {
     std::fs::read_to_string(fixture("nfs-client").join(name)).unwrap()
@@ -12,7 +17,7 @@ fn recorded(name: &str) -> String {
 
 #[test]
 fn counters_are_those_of_node_exporter() {
-    let samples = Host::new(&[(FILE, &recorded("mountstats"))]).collect("mountstats");
+    let samples = Host::new(&[(FILE, &recorded("mountstats")), MOUNTS]).collect("mountstats");
     let mut compared = 0;
     for line in recorded("node_exporter.txt").lines() {
         let (selector, value) = line.rsplit_once(' ').unwrap();

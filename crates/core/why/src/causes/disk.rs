@@ -3,6 +3,7 @@
 //! Linux shows a process's I/O only to its owner, but that of a cgroup to everybody.
 
 use crate::Times;
+use crate::api::ProgramUsage;
 use crate::history::{Series, named};
 use crate::scene::Scene;
 use crate::shares::{self, Shares};
@@ -44,6 +45,10 @@ pub(super) async fn shares(scene: &Scene<'_>) -> Result<Shares, Error> {
     let workloads = shares::over_series(scene, &details, &of_workloads);
     if !workloads.is_empty() {
         shares.workloads = workloads;
+        shares
+            .workloads
+            .iter_mut()
+            .for_each(|one| add_user(scene, one));
     }
     let before = scene.before.as_ref();
     Ok(Shares {
@@ -53,6 +58,20 @@ pub(super) async fn shares(scene: &Scene<'_>) -> Result<Shares, Error> {
         device_max: Some(devices.iter().filter_map(peak).sum()),
         ..shares
     })
+}
+
+/// A service has no user of its own, but its listed processes may all have one.
+fn add_user(scene: &Scene<'_>, usage: &mut ProgramUsage) {
+    let processes = scene.lists.iter().flat_map(|(_, list)| &list.processes);
+    let mut users = processes
+        .filter(|one| one.workload == usage.workload)
+        .map(|one| &one.user);
+    if let Some(first) = users
+        .next()
+        .filter(|first| usage.user.is_none() && users.all(|user| user == *first))
+    {
+        usage.user.clone_from(first);
+    }
 }
 
 fn busy_devices<'a>(all: &'a [Series], times: &Times) -> Vec<&'a str> {

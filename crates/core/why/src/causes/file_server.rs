@@ -123,7 +123,11 @@ async fn follow(
     let parts = [(scene.times.start - HOUR..scene.times.end + STEP, step)];
     let signals = Signals::read(scene.history, server, &parts).await?;
     let saturations = saturation::find(&signals, step);
-    for (resource, sentence) in SERVER_LIMITS {
+    // Busy CPUs slow a server down, but do not silence it.
+    let limits = SERVER_LIMITS
+        .into_iter()
+        .filter(|(resource, _)| !mount.is_hung || *resource != Resource::Cpu);
+    for (resource, sentence) in limits {
         let own = saturations.iter().filter(|one| one.resource() == resource);
         let overlaps = own.map(|one| (one, overlap(&one.times, &scene.times)));
         let longest = overlaps.max_by_key(|(_, times)| length(times));
@@ -143,6 +147,10 @@ async fn follow(
     }
     Ok(said(match signals.is_empty() {
         true => format!("Its server {server} {state}, and has no metrics for that time."),
+        false if mount.is_hung => format!(
+            "Its server {server} was running, but did not respond; check its NFS service, and `peermon path {} {server}`.",
+            scene.node
+        ),
         false => format!(
             "No resource of its server {server} was saturated; `peermon path {} {server}` tests the network.",
             scene.node

@@ -163,7 +163,8 @@ async fn examine(
 
 /// Returns the nodes that stood out from the job's others, unless their cause is `known`.
 fn slow_nodes(job: &JobFacts, known: &[JobCause]) -> Vec<JobCause> {
-    let slow = job.differences.iter().filter_map(|finding| {
+    let differences = job.differences.iter().filter(|_| job.parts.len() > 1);
+    let slow = differences.filter_map(|finding| {
         let (outlier, node) = finding.outlier.as_ref().zip(finding.nodes.first())?;
         let is_known =
             |cause: &JobCause| cause.node == *node && cause.kind != JobCauseKind::JobItself;

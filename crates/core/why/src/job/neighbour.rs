@@ -96,7 +96,9 @@ fn has_waited(part: &Part<'_>, scene: &Scene<'_>, resource: Resource) -> bool {
         Resource::Memory => {
             let pressure = part.signals.mean(signals::MEMORY_PRESSURE, times);
             let is_tight = pressure.is_none_or(|pressure| pressure >= PRESSURE_MIN);
-            has_pressure(&workloads::MEMORY_PRESSURE) || (is_tight && (is_blocked || is_stalled))
+            // Reclaiming memory also takes CPUs.
+            let is_slowed = is_blocked || is_stalled || has_lost_cpus(part, times);
+            has_pressure(&workloads::MEMORY_PRESSURE) || (is_tight && is_slowed)
         }
         _ => has_pressure(&workloads::IO_PRESSURE) || is_blocked || is_stalled,
     }

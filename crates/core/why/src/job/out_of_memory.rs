@@ -56,7 +56,7 @@ pub(super) async fn find(part: &Part<'_>) -> Result<Vec<JobCause>, Error> {
             .map(|bytes| format!("its memory limit of {}", words::amount(Unit::Bytes, bytes)));
         let limit = limit.unwrap_or("a memory limit".into());
         let text = format!(
-            "Job {job} reached {limit} on {node}, and the kernel killed one of its processes."
+            "Job {job} reached {limit} on {node}, so the kernel began to kill its processes."
         );
         return Ok(cause(&end, None, text));
     };

@@ -27,6 +27,7 @@ const MEMORY_METRICS: [&str; 6] = [
     "mem_available",
     "MemAvailable",
 ];
+const SUDDEN: &str = "No sample shows a lack of memory, so a program took it within seconds.";
 const UNIT_STATE: &str = "node_systemd_unit_state";
 /// The diagnoses that are kept, those that are unfinished, and those that run at a time. A message describes ten alerts,
 /// and the loss of a whole rack must not flood the nodes that remain.
@@ -204,6 +205,11 @@ async fn diagnose(cx: &Context, alert: &Alert, subject: Subject) -> Result<Found
             Ok(cause(found, text))
         }
         Subject::Memory => {
+            let is_oom_kill = alert
+                .evidence
+                .metric
+                .iter()
+                .any(|metric| metric.contains("oom_kill"));
             let from = Some(alert.since.min(now()) - MEMORY_LEAD);
             let mut found = cx.call(&WhyQuery { from, ..query }).await?;
             found
@@ -211,6 +217,7 @@ async fn diagnose(cx: &Context, alert: &Alert, subject: Subject) -> Result<Found
                 .retain(|report| report.resource == Resource::Memory);
             Ok(
                 match peermon_why::summary::headline(&found.node, &found.resources) {
+                    text if text.is_empty() && is_oom_kill => cause(found, SUDDEN.into()),
                     text if text.is_empty() => Found::default(),
                     text => cause(found, text),
                 },

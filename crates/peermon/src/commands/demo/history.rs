@@ -31,6 +31,7 @@ const GIB: f64 = (1 << 30) as f64;
 /// The facts of the node's trace.
 const CPUS: f64 = 24.0;
 const MEMORY: f64 = 64.0 * GIB;
+const DISK_RATE: f64 = 200e6;
 
 // Periods in seconds before the demo started.
 const BACKUP: Range<i64> = 8 * HOUR - 1800..8 * HOUR + 600;
@@ -103,8 +104,18 @@ fn append_day(store: &mut Store, now: i64) -> Vec<Arc<Series>> {
         "mem.total",
     ]
     .map(|name| aliased(NODE, name));
+    let counter = |name, unit| {
+        let gauge = series(SeriesKey::new(NODE, name).with_label("device", "sda"), unit);
+        Arc::new(Series {
+            kind: Kind::Counter,
+            ..Arc::unwrap_or_clone(gauge)
+        })
+    };
+    let busy = counter("node_disk_io_time_seconds_total", Unit::Seconds);
+    let written = counter("node_disk_written_bytes_total", Unit::Bytes);
 
     let mut points = Vec::new();
+    let mut bytes = 0.0;
     for ago in (1..24 * HOUR).rev().filter(|ago| !OUTAGE.contains(ago)) {
         let point = |series, value| Point {
             series: Arc::clone(series),
@@ -115,6 +126,8 @@ fn append_day(store: &mut Store, now: i64) -> Vec<Arc<Series>> {
         if ago % STEP == 0 {
             let list = processes(ago);
             points.extend(metrics.iter().zip(totals(&list)).map(|(s, v)| point(s, v)));
+            bytes += list.users.iter().map(UserView::disk_rate).sum::<f64>() * STEP as f64;
+            points.extend([point(&busy, bytes / DISK_RATE), point(&written, bytes)]);
             if ago % 60 == 0 {
                 store.append_processes(ProcessList::new(now - ago, &list));
             }
@@ -219,7 +232,7 @@ fn totals(list: &ProcessesResponse) -> [f64; 6] {
         cpus / CPUS,
         cpus,
         MEMORY - sum(|user| user.mem as f64),
-        sum(UserView::disk_rate) / 200e6,
+        sum(UserView::disk_rate) / DISK_RATE,
         CPUS,
         MEMORY,
     ]

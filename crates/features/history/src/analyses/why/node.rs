@@ -188,7 +188,7 @@ async fn explain(
         });
     }
     match explanation.outage {
-        Some(outage) => moment = Moment::last(seconds(outage.since)),
+        Some(outage) => moment = moment.before_stop(seconds(outage.since)),
         None => moment.time = at,
     }
     explanation.time = timestamp(moment.time);

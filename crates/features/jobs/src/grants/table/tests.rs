@@ -347,6 +347,57 @@ fn failure_ends_the_other_parts_also_across_restarts() {
     assert_eq!(aborts(&[Ready(1), silence, Restart]), 2);
 }
 
+#[test]
+fn frozen_parts_keep_their_final_usage_and_their_desertion() {
+    let file = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../peermon/tests/frozen/job-usage-1.1.jsonl"
+    );
+    let usage = peermon_job_report::FinalUsage {
+        memory_peak: Some(200 << 20),
+        oom_kills: Some(1),
+        read: 5,
+        written: 7,
+    };
+    if std::env::var_os("UPDATE_FROZEN").is_some() && !std::path::Path::new(file).exists() {
+        let mut node = Node::new();
+        let mut limited = launch(2);
+        limited.terms.enforces_memory = true;
+        let end = Report {
+            outcome: Some(JobOutcome::exited(137).with_usage(usage)),
+            ..report(2)
+        };
+        node.take(Offer(2));
+        let at = node.at();
+        node.table
+            .take(&at, limited, Some(report(2).attempt))
+            .expect("it is offered");
+        node.take(Ask(2));
+        node.table.handle_report(&at, &end, 1000);
+        for step in [Offer(1), Take(1), Ready(1), Wait(120, Sighting::Absent)] {
+            node.take(step);
+        }
+        let lines = node.saved.values().map(|line| format!("{line}\n"));
+        std::fs::write(file, String::from_iter(lines)).expect("write");
+    }
+
+    let text = std::fs::read_to_string(file).expect("a frozen file");
+    let parts = Vec::<Part>::from_iter(
+        text.lines()
+            .map(|line| serde_json::from_str(line).expect("a part")),
+    );
+    assert!(parts[0].is_deserted && parts[0].ends_others());
+    assert!(parts[1].launch.terms.enforces_memory);
+    assert_eq!(
+        parts[1]
+            .launch
+            .outcome
+            .as_ref()
+            .and_then(|outcome| outcome.usage),
+        Some(usage)
+    );
+}
+
 fn step() -> impl Strategy<Value = Step> {
     let steps = |job| {
         let seen = [Wait(5, Sighting::Running), Wait(LONG, Sighting::Running)];

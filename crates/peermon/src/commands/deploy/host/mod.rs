@@ -126,17 +126,21 @@ fn member() -> Result<Member, String> {
             .filter(|node| node.this)
             .flat_map(|node| &node.addresses);
         let alive = nodes.iter().filter(|node| node.state == State::Alive);
-        let own = members.iter().find(|member| member.this);
-        let own = own.ok_or(peermon_api::Error::Unavailable(
-            "the daemon is not in its own cluster".into(),
-        ))?;
+        // A node that only listens is not listed until it has joined another.
+        let role = members
+            .iter()
+            .find(|member| member.this)
+            .map(|member| member.role);
         Ok(Member {
-            id: own.id,
+            id: status
+                .id
+                .parse()
+                .map_err(|_| peermon_api::Error::Unavailable("the daemon has no ID".into()))?,
             name: status.name,
             addresses: addresses
                 .filter_map(|address| address.parse().ok())
                 .collect(),
-            is_admin: matches!(own.role, MemberRole::Root | MemberRole::Admin),
+            is_admin: matches!(role, Some(MemberRole::Root | MemberRole::Admin)),
             peers: members
                 .iter()
                 .filter(|member| !member.this)
