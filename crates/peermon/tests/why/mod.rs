@@ -1,6 +1,7 @@
 //! `peermon why` with real processes that saturate the CPUs, the memory and a disk.
 
 mod compare;
+mod long_job;
 mod messages;
 
 use anyhow::{Result, ensure};

@@ -103,9 +103,13 @@ impl Starter {
         started.map_err(|reason| {
             let log = fs::read_to_string(self.own.join("log")).unwrap_or_default();
             stop(&self.own).ok();
+            let error = log
+                .lines()
+                .rev()
+                .find_map(|line| line.strip_prefix("peermon: "));
             format!(
                 "the daemon does not start: {}",
-                log.lines().last().unwrap_or(&reason)
+                error.or(log.lines().last()).unwrap_or(&reason)
             )
         })
     }

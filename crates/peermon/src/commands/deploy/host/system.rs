@@ -128,7 +128,10 @@ fn start(verb: &str) -> Result<(), String> {
             .ok()
             .filter(|log| !log.trim().is_empty())
             .unwrap_or(reason);
-        format!("the daemon does not start: {}", last.trim())
+        format!(
+            "the daemon does not start: {}",
+            last.trim().trim_start_matches("peermon: ")
+        )
     })
 }
 
@@ -145,9 +148,7 @@ pub(super) fn belongings() -> Belongings {
             .into_iter()
             .filter(|path| Path::new(path).exists());
         items.extend(configuration.map(|path| format!("the configuration in {path}")));
-        items.push(format!(
-            "the service, its user peermon, {PROGRAM} and {SHARE}"
-        ));
+        items.push("the service, the user peermon, and its files in /usr/local".into());
     }
     Belongings {
         items,

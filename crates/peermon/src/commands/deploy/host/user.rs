@@ -221,7 +221,14 @@ impl Home {
             fs::remove_dir(&state).ok();
             files::prune(&state, &self.home);
         }
-        socket().parent().map(fs::remove_dir);
+        // Another user may have put a link there.
+        let local = socket().parent().map(PathBuf::from).unwrap_or_default();
+        if local.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+            for file in [socket(), socket().with_added_extension("table")] {
+                fs::remove_file(file).ok();
+            }
+            fs::remove_dir(local).ok();
+        }
         files::delete(&self.own)?;
 
         // The last machine deletes what they share. The builds go when the login ends.
