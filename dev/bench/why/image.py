@@ -180,9 +180,9 @@ def add_users(root: Path) -> None:
 
     passwd, group = system_accounts("/etc/passwd"), system_accounts("/etc/group")
     for name, number in USERS.items():
-        passwd += f"{name}:*:{number}:{number}::/home/{name}:/bin/sh\n"
+        passwd += f"{name}:*:{number}:{number}::/people/{name}:/bin/sh\n"
         group += f"{name}:*:{number}:\n"
-        home = root / "home" / name
+        home = root / "people" / name
         write(home / ".ssh/authorized_keys", public_key)
         shutil.copy(key, home / ".ssh/id_ed25519")
         call("chown", "-R", f"{number}:{number}", home)

@@ -22,7 +22,7 @@ struct Lab {
 }
 
 impl Lab {
-    /// Starts the first `count` machines. `/home/old` and `/home/new` have two builds.
+    /// Starts the first `count` machines. `/people/old` and `/people/new` have two builds.
     fn start(count: usize) -> Result<Option<Lab>> {
         let programs = [
             ("systemd-sysusers", "systemd"),
@@ -38,7 +38,7 @@ impl Lab {
         }
         let directory = TestDir::new()?;
         let testbed = Testbed::new(NAMES.len(), Family::Both)?;
-        let home = directory.path().join("home");
+        let home = directory.path().join("people");
         fs::create_dir(&home)?;
         let hosts = NAMES.iter().zip(testbed.hosts());
         let lines = hosts
@@ -62,7 +62,7 @@ impl Lab {
                 name,
                 "",
             )?);
-            machine.shell("bash /home/prepare")?;
+            machine.shell("bash /people/prepare")?;
         }
         Ok(Some(Lab {
             machines,
@@ -73,7 +73,7 @@ impl Lab {
 
     /// Runs a command of `user` on the first machine. Returns its output, with a last line for its status.
     fn run(&self, user: &str, command: &str) -> Result<String> {
-        let script = format!("cd; PATH=/home/old:$PATH; {command} 2>&1; echo status $?");
+        let script = format!("cd; PATH=/people/old:$PATH; {command} 2>&1; echo status $?");
         let text = self.machines[0].run(&["runuser", "--user", user, "--", "sh", "-c", &script]);
         text.inspect(|text| report(&format!("$ {command}\n{text}")))
             .map_err(anyhow::Error::msg)
@@ -151,7 +151,7 @@ fn user_deploys_shares_upgrades_and_removes_with_one_home_directory() -> Result<
     let before = lab.run("ada", identities)?;
     lab.check(
         "ada",
-        "/home/new/peermon deploy 'gpu[1-3]'",
+        "/people/new/peermon deploy 'gpu[1-3]'",
         &["gpu[1-3],login: upgraded", "status 0"],
     )?;
     ensure!(lab.run("ada", identities)? == before);
@@ -170,7 +170,7 @@ fn user_deploys_shares_upgrades_and_removes_with_one_home_directory() -> Result<
     )?;
     for machine in &lab.machines {
         let left = machine.shell(
-            "find /home/ada /var/tmp /var/spool/cron /var/lib/systemd/linger -mindepth 1 '(' -user ada -o -name ada ')' 2>/dev/null || true
+            "find /people/ada /var/tmp /var/spool/cron /var/lib/systemd/linger -mindepth 1 '(' -user ada -o -name ada ')' 2>/dev/null || true
             pgrep -a -u ada -x peermon || true",
         )?;
         ensure!(left.is_empty(), "{left}");
@@ -189,7 +189,7 @@ fn daemon_that_would_end_at_logout_or_cannot_start_is_reported() -> Result<()> {
     };
     gpu1.shell(FORBID_LINGERING)?;
     gpu1.shell("printf '[Login]\\nKillUserProcesses=yes\\n' > /etc/systemd/logind.conf; systemctl restart systemd-logind")?;
-    gpu2.shell("systemd-run -p User=bob /home/old/peermon daemon")?;
+    gpu2.shell("systemd-run -p User=bob /people/old/peermon daemon")?;
     gpu2.wait_for_output(&["ss", "-ltn"], ":19810")?;
     gpu3.shell("printf '#!/bin/sh\\necho Linux riscv64\\n' > /usr/bin/uname")?;
 
@@ -201,7 +201,7 @@ fn daemon_that_would_end_at_logout_or_cannot_start_is_reported() -> Result<()> {
         "problems with gpu[1-3]",
     ];
     lab.check("ada", "peermon deploy --not-here 'gpu[1-3]'", &expected)?;
-    ensure!(gpu2.shell("ls /home/ada/.local/lib/peermon/hosts")? == "gpu1\n");
+    ensure!(gpu2.shell("ls /people/ada/.local/lib/peermon/hosts")? == "gpu1\n");
     Ok(())
 }
 
@@ -243,7 +243,7 @@ fn sudo_installs_upgrades_and_removes_the_system_service() -> Result<()> {
     lab.machines[2].shell("peermon push app.kept 42")?;
     lab.check(
         "ada",
-        &with_password("/home/new/peermon deploy --sudo gpu1 gpu2"),
+        &with_password("/people/new/peermon deploy --sudo gpu1 gpu2"),
         &["gpu[1-2]: upgraded", "status 0"],
     )?;
     lab.expect(
@@ -258,7 +258,7 @@ fn sudo_installs_upgrades_and_removes_the_system_service() -> Result<()> {
     )?;
     for machine in &lab.machines[1..] {
         let left = machine.shell(
-            "find /usr/local/bin /usr/local/share /usr/local/lib /etc /var/lib /home/ada -maxdepth 4 -name 'peermon*'
+            "find /usr/local/bin /usr/local/share /usr/local/lib /etc /var/lib /people/ada -maxdepth 4 -name 'peermon*'
             getent passwd peermon || true; pgrep -a -x peermon || true",
         )?;
         ensure!(left.is_empty(), "{left}");

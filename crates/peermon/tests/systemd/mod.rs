@@ -64,8 +64,8 @@ rm -f var/lib/man-db/auto-update # indexing all manual pages is slow
 tr -d - < /proc/sys/kernel/random/uuid > etc/machine-id
 echo "$name" > etc/hostname
 hostname "$name"
-# Containers share the test's directory `home`, if it has one.
-[ ! -d "$dir/../home" ] || mount --bind "$dir/../home" home
+# Containers share the test's directory `people`, if it has one.
+[ ! -d "$dir/../people" ] || { mkdir people; mount --bind "$dir/../people" people; }
 mount -t proc proc proc
 mount --bind -o ro proc/sys proc/sys
 mount -t sysfs -o ro sysfs sys

@@ -22,7 +22,7 @@ def main() -> None:
 
 
 def execute(script: str, user: str) -> dict[str, object]:
-    home = "/root" if user == "root" else f"/home/{user}"
+    home = "/root" if user == "root" else f"/people/{user}"
     environment = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin", "HOME": home, "USER": user, "TZ": "UTC", "LANG": "C.UTF-8"}
     began = time.monotonic()
     result = subprocess.run(
