@@ -74,7 +74,7 @@ impl JobReport {
                 None => unsampled.push_mut(JobUsage::default()),
             };
             let raise = |known: &mut Option<f64>, last: Option<u64>| {
-                *known = higher(*known, last.map(|last| last as f64))
+                *known = higher(*known, last.map(|last| last as f64));
             };
             raise(&mut usage.memory_peak, last.memory_peak);
             raise(&mut usage.oom_kills, last.oom_kills);

@@ -54,7 +54,7 @@ pub(crate) async fn run(
         match one_way::run(cx, [a, b], hidden, &request).await {
             // The usual test shows what is blocked.
             Err(Error::Unavailable(reason)) => {
-                tracing::debug!(reason, "a member cannot visit the other end")
+                tracing::debug!(reason, "a member cannot visit the other end");
             }
             events => {
                 return events

@@ -136,6 +136,10 @@ fn objects_are_managed_with_add_list_and_remove() {
             || name.starts_with("un");
         // A rollout or a job is stopped, not removed.
         let is_stopped = ["update cancel", "job cancel"].contains(&path);
+        // It installs daemons, which `nodes` lists.
+        if path == "deploy" {
+            return;
+        }
         assert!(!is_synonym || is_stopped, "rename {path}");
 
         let has = |verb| command.find_subcommand(verb).is_some();

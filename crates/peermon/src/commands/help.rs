@@ -38,8 +38,8 @@ pub(super) struct Group {
 pub(super) const GROUPS: &[Group] = &[
     Group {
         heading: "Get started",
-        everyday: "demo deploy daemon invite join",
-        others: "completions help",
+        everyday: "demo deploy invite join",
+        others: "daemon completions help",
     },
     Group {
         heading: "See what is happening",

@@ -105,8 +105,18 @@ fn user_deploys_shares_upgrades_and_removes_with_one_home_directory() -> Result<
     gpu2.shell(FORBID_LINGERING)?;
     gpu3.shell("nft 'add table inet t; add chain inet t i { type filter hook input priority 0; }; add rule inet t i tcp dport 19810 drop'")?;
 
+    lab.check(
+        "ada",
+        "peermon deploy gpu1",
+        &["The new cluster has 1 live node: gpu1", "status 0"],
+    )?;
+    lab.check(
+        "ada",
+        "peermon deploy gpu2",
+        &["The cluster has 2 live nodes: gpu[1-2]", "status 0"],
+    )?;
     let expected = [
-        "gpu[1-3]: installed",
+        "gpu3: installed",
         "gpu4: cannot log in",
         "gpu3: other machines cannot connect",
         "status 1",
@@ -240,6 +250,11 @@ fn sudo_installs_upgrades_and_removes_the_system_service() -> Result<()> {
     )?;
     ensure!(owner == "enabled\npeermon\n", "{owner}");
 
+    lab.check(
+        "ada",
+        "peermon deploy remove --yes gpu1",
+        &["add --sudo", "status 1"],
+    )?;
     lab.machines[2].shell("peermon push app.kept 42")?;
     lab.check(
         "ada",

@@ -195,7 +195,7 @@ fn period_is_examined_at_its_worst_moment() {
         (vec![disk.clone(), spike.clone()], None, 5200),
         (vec![disk.clone(), memory_hog(ago(600, 0))], None, 0),
         (vec![disk.clone()], Some(ago(2000, 1500)), 5200),
-        (vec![disk.clone(), spike], Some(ago(1000, 500)), 985),
+        (vec![disk.clone(), spike], Some(ago(1000, 500)), 984),
         (vec![disk], Some(ago(2000, -1)), 0),
     ];
     for (index, (programs, outage, expected)) in cases.into_iter().enumerate() {

@@ -7,6 +7,7 @@ use crate::Failure;
 use crate::output::{Output, sanitise};
 use peermon_admin::api::NewInvitation;
 use peermon_api::{ConnectionExt, NodesQuery};
+use peermon_expr::nodeset::fold;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -33,10 +34,7 @@ pub(super) fn run(args: &Machines, json: bool, output: &mut Output<'_>) -> Resul
     fleet.print(json, output)?;
     if let Some((inviter, nodes)) = nodes?.filter(|_| !json) {
         output.line("")?;
-        nodes
-            .lines()
-            .try_for_each(|line| output.line(&sanitise(line)))?;
-        output.line("")?;
+        output.line(&sanitise(&nodes))?;
         print_next_steps(&mut fleet, &inviter, output)?;
     }
     fleet.verdict()
@@ -151,6 +149,7 @@ fn choose_inviter(fleet: &mut Fleet, args: &Machines) -> Result<Option<usize>, F
             !one.problems.is_empty(),
             one.is_guest,
             Reverse(member(one).peers.len()),
+            !member(one).is_root,
         )
     };
     match candidates.min_by_key(|(_, one)| rank(one)) {
@@ -178,7 +177,7 @@ fn is_in_cluster_here() -> bool {
     nodes.is_some_and(|nodes| nodes.iter().any(|node| !node.this))
 }
 
-/// Joins all machines to the cluster of the one at `index`. Returns its name, and its list of nodes.
+/// Joins all machines to the cluster of the one at `index`. Returns the name of a machine in it, and a sentence about it.
 fn join(
     fleet: &mut Fleet,
     index: usize,
@@ -198,9 +197,9 @@ fn join(
     }
 
     if fleet.active().any(|one| is_outside(one)) {
-        // A user's daemons all trust that user's account. Any of them can then admit further machines.
+        // A user's daemons all trust that user's account. Most of them can then admit further machines.
         let mut arguments = vec!["invite", "--reusable", "--ttl=15m", "--json"];
-        arguments.extend((!fleet.0[index].hello.is_root).then_some("--admin"));
+        arguments.extend((inviter.is_root && !fleet.0[index].hello.is_root).then_some("--admin"));
         let json = fleet.0[index]
             .session()
             .run(&arguments, "")
@@ -222,7 +221,7 @@ fn join(
     }
 
     let deadline = Instant::now() + GOSSIP_TIMEOUT;
-    loop {
+    let alive = loop {
         let seen: Belongings = fleet.0[index]
             .session()
             .call(&Request::Survey)
@@ -238,15 +237,23 @@ fn join(
                     "{name} does not hear it; check that UDP passes between them"
                 ));
             }
-            break;
+            break alive;
         }
         std::thread::sleep(Duration::from_millis(250));
-    }
-    let nodes = fleet.0[index]
-        .session()
-        .run(&["nodes"], "")
-        .map_err(failure)?;
-    Ok((name, nodes))
+    };
+    let named = fleet
+        .active()
+        .filter(|one| !one.is_guest)
+        .min_by_key(|one| !one.problems.is_empty());
+    let cluster = if inviter.peers.is_empty() {
+        "The new cluster"
+    } else {
+        "The cluster"
+    };
+    let nodes = fold(alive.iter().map(String::as_str)).text;
+    let plural = if alive.len() == 1 { "" } else { "s" };
+    let sentence = format!("{cluster} has {} live node{plural}: {nodes}", alive.len());
+    Ok((named.map_or(name.clone(), |one| one.name.clone()), sentence))
 }
 
 /// A laptop may reach the machines only with ssh. It then keeps nothing that nobody has asked for.

@@ -19,6 +19,7 @@ use crate::output::Output;
 /// daemons are your own services. Run it again to add machines, or to upgrade them to this version.
 ///
 /// If this machine is not among them, it gets a node that only listens, so that commands work here.
+/// With --sudo, it gets none.
 #[derive(clap::Args, Debug)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -67,7 +68,7 @@ enum Action {
         #[command(flatten)]
         machines: Machines,
         /// Do not ask
-        #[arg(long, short)]
+        #[arg(long)]
         yes: bool,
     },
     /// Use the daemons that another user has deployed

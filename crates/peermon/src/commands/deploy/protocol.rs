@@ -58,6 +58,8 @@ pub(super) struct Member {
     pub(super) name: String,
     /// Empty if it only listens.
     pub(super) addresses: Vec<SocketAddr>,
+    /// Whether it has the root secret, with which it can make administrators.
+    pub(super) is_root: bool,
     pub(super) is_admin: bool,
     /// The other members of its cluster.
     pub(super) peers: BTreeSet<NodeId>,
@@ -72,4 +74,6 @@ pub(super) struct Belongings {
     pub(super) items: Vec<String>,
     pub(super) is_guest: bool,
     pub(super) member: Option<Member>,
+    /// Whether it runs the system service, and the login is not root's.
+    pub(super) needs_root: bool,
 }

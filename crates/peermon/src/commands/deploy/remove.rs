@@ -18,6 +18,9 @@ pub(super) fn run(
     let mut fleet = Fleet::connect(args, output)?;
     fleet.each("machines examined", output, |machine| {
         let found: Belongings = machine.session().call(&Request::Survey)?;
+        if found.needs_root && found.items.is_empty() && !machine.is_guest {
+            return Err("it runs the system service; add --sudo".into());
+        }
         machine.is_out = found.items.is_empty() || (machine.is_guest && !found.is_guest);
         match machine.is_out {
             true if machine.is_guest => {}
@@ -57,10 +60,13 @@ pub(super) fn run(
         Ok(())
     })?;
     fleet.print(json, output)?;
-    if stays {
-        let names = fold(leaving.into_iter().map(String::as_str)).text;
+    let removed = fleet
+        .active()
+        .filter_map(|one| Some(one.member.as_ref()?.name.as_str()));
+    let names = fold(removed).text;
+    if stays && !names.is_empty() {
         output.hint(&format!(
-            "The remaining nodes list them until you run `peermon nodes remove '{names}'`."
+            "The remaining nodes list them, and raise an alert, until you run `peermon nodes remove '{names}'`."
         ))?;
     }
     fleet.verdict()

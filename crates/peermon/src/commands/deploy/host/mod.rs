@@ -47,15 +47,15 @@ pub(super) fn hello() -> Hello {
 }
 
 pub(super) fn serve(output: &mut Output<'_>) -> Result<(), Failure> {
-    reply(Ok(hello()), output)?;
+    reply(&Ok(hello()), output)?;
     for line in io::stdin().lines() {
         match serde_json::from_str(&line?).map_err(|_| Failure::new("invalid request"))? {
-            Request::Install { is_guest } => reply(install(is_guest), output),
-            Request::Reach(addresses) => reply(Ok(is_reachable(&addresses)), output),
-            Request::Command { arguments, input } => reply(command(&arguments, &input), output),
-            Request::Survey => reply(survey(), output),
-            Request::Remove if is_root() => reply(system::remove(), output),
-            Request::Remove => reply(user::Home::new().and_then(|home| home.remove()), output),
+            Request::Install { is_guest } => reply(&install(is_guest), output),
+            Request::Reach(addresses) => reply(&Ok(is_reachable(&addresses)), output),
+            Request::Command { arguments, input } => reply(&command(&arguments, &input), output),
+            Request::Survey => reply(&survey(), output),
+            Request::Remove if is_root() => reply(&system::remove(), output),
+            Request::Remove => reply(&user::Home::new().and_then(|home| home.remove()), output),
         }?;
     }
     if !is_root() {
@@ -66,8 +66,8 @@ pub(super) fn serve(output: &mut Output<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn reply(result: Result<impl Serialize, String>, output: &mut Output<'_>) -> Result<(), Failure> {
-    let json = serde_json::to_string(&result).expect("an answer has no map");
+fn reply(result: &Result<impl Serialize, String>, output: &mut Output<'_>) -> Result<(), Failure> {
+    let json = serde_json::to_string(result).expect("an answer has no map");
     writeln!(output.out, "{MARK}{json}")?;
     Ok(output.out.flush()?)
 }
@@ -94,6 +94,7 @@ fn survey() -> Result<Belongings, String> {
     };
     Ok(Belongings {
         member: member().ok(),
+        needs_root: !is_root() && std::os::unix::net::UnixStream::connect(SYSTEM_SOCKET).is_ok(),
         ..found
     })
 }
@@ -140,6 +141,7 @@ fn member() -> Result<Member, String> {
             addresses: addresses
                 .filter_map(|address| address.parse().ok())
                 .collect(),
+            is_root: role == Some(MemberRole::Root),
             is_admin: matches!(role, Some(MemberRole::Root | MemberRole::Admin)),
             peers: members
                 .iter()

@@ -195,15 +195,12 @@ impl Home {
             items.extend(
                 history.map(|path| files::describe("the history", &path, files::size(&path))),
             );
-            items.push(format!(
-                "the service, and its files in {}",
-                self.root.display()
-            ));
+            items.push("the service, and the program once no machine uses it".into());
         }
         Belongings {
             items,
             is_guest: self.is_guest(),
-            member: None,
+            ..Belongings::default()
         }
     }
 
