@@ -31,7 +31,7 @@ pub(crate) fn find(is_root: impl Fn(Pid, &Stat) -> bool) -> HashMap<Pid, Stat> {
 
 /// Asks processes to end, even if they are stopped.
 pub(crate) fn terminate(processes: &HashMap<Pid, Stat>) {
-    for (pid, stat) in processes {
+    for (pid, stat) in parents_first(processes) {
         // An interactive shell ignores SIGTERM.
         let signal = if stat.ignores_sigterm {
             Signal::HUP
@@ -43,8 +43,41 @@ pub(crate) fn terminate(processes: &HashMap<Pid, Stat>) {
     }
 }
 
+/// A script whose child ended before it got the signal would go on to its next command.
+fn parents_first(processes: &HashMap<Pid, Stat>) -> Vec<(&Pid, &Stat)> {
+    let depth = |stat| {
+        let ancestors =
+            std::iter::successors(Some(stat), |stat: &&Stat| processes.get(&stat.parent?));
+        ancestors.take(processes.len()).count()
+    };
+    let mut ordered = Vec::from_iter(processes);
+    ordered.sort_by_cached_key(|(_, stat)| depth(*stat));
+    ordered
+}
+
 pub(crate) fn kill(processes: &HashMap<Pid, Stat>) {
-    for pid in processes.keys() {
+    for (pid, _) in parents_first(processes) {
         kill_process(*pid, Signal::KILL).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parent_is_signalled_before_its_child() {
+        let pid = |number| Pid::from_raw(number).expect("it is positive");
+        let stat = |parent| Stat {
+            parent: Some(pid(parent)),
+            has_exited: false,
+            ignores_sigterm: false,
+            start: 0,
+        };
+        let chain = HashMap::from_iter((1..20).map(|number| (pid(number), stat(number + 1))));
+        let order = parents_first(&chain)
+            .into_iter()
+            .map(|(pid, _)| pid.as_raw_pid());
+        assert!(order.eq((1..20).rev()));
     }
 }
