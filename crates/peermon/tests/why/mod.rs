@@ -5,7 +5,7 @@ mod long_job;
 mod messages;
 
 use anyhow::{Result, ensure};
-use peermon_history::api::{Explanation, Resource};
+use peermon_history::api::{Explanation, Resource, ResourceReport};
 use peermon_testbed::{
     Daemon, DaemonSpec, TestDir, Testbed, report, require_program, skip, wait_for,
 };
@@ -137,20 +137,24 @@ fn check_culprits(observer: &Daemon, is_down: bool) -> Result<()> {
     let is_crash = found.summary[0].contains("without shutting down");
     ensure!(is_crash == is_down, "{json}");
 
-    for (resource, command) in [
-        (Resource::Cpu, "cpu-hog"),
-        (Resource::Memory, "memory-hog"),
-        (Resource::Disk, "disk-writer"),
-    ] {
+    for (resource, command) in [(Resource::Cpu, "cpu-hog"), (Resource::Memory, "memory-hog")] {
         let report = found.resources.iter().find(|r| r.resource == resource);
         let report = report.filter(|r| r.saturated.is_some());
         let first = report.and_then(|r| r.processes.first()?.command.as_deref());
         ensure!(first == Some(command), "{resource:?}: {json}");
     }
-    let summary = found.summary.concat();
-    for cause in ["cause is memory-hog", "disk (disk-writer)"] {
-        ensure!(summary.contains(cause), "{json}");
-    }
+    // The writers wait for their cgroup's limit. That is a busy disk only if other tests keep one busy.
+    let has_writer = |report: &ResourceReport| {
+        let mut programs = report.waiting.iter().chain(&report.processes);
+        [Resource::Disk, Resource::FileServer].contains(&report.resource)
+            && report.saturated.is_some()
+            && programs.any(|one| one.command.as_deref() == Some("disk-writer"))
+    };
+    ensure!(found.resources.iter().any(has_writer), "{json}");
+    ensure!(
+        found.summary.concat().contains("cause is memory-hog"),
+        "{json}"
+    );
     Ok(())
 }
 

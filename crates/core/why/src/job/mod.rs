@@ -202,7 +202,9 @@ fn rank(mut causes: Vec<JobCause>) -> Vec<JobCause> {
 
 fn urgency(kind: JobCauseKind) -> u8 {
     match kind {
-        JobCauseKind::Crash | JobCauseKind::OutOfMemory => 2,
+        JobCauseKind::Crash | JobCauseKind::OutOfMemory => 3,
+        // A lack of memory also loads the CPUs and disks.
+        JobCauseKind::Memory => 2,
         JobCauseKind::JobItself => 0,
         _ => 1,
     }

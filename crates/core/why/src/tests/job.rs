@@ -242,6 +242,27 @@ fn kill_and_crash_name_who_filled_the_memory() {
 }
 
 #[test]
+fn node_that_falls_silent_short_of_memory_has_slowed_the_job_that_survives() {
+    let hog = Program {
+        gib: 47.0,
+        times: ago(640, 600),
+        ..neighbour("leak")
+    };
+    let mut cluster = beside_bystanders([phase(ago(1800, 60)), hog]);
+    cluster.outages.push(("n1", ago(600, 480)));
+    check(
+        &cluster,
+        PartFacts::default(),
+        &[JobCauseKind::Memory],
+        "The likely cause is leak",
+    );
+
+    let mut restarted = beside_bystanders([phase(ago(1800, 60))]);
+    restarted.outages.push(("n1", ago(600, 480)));
+    check(&restarted, PartFacts::default(), &[], "Found no cause");
+}
+
+#[test]
 fn missing_history_is_not_taken_for_calm() {
     let mut cluster = beside_bystanders([]);
     cluster.first = NOW;
