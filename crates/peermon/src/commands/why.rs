@@ -37,7 +37,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     period: PeriodArgs,
     /// Examine this job, even if a node has its ID as a name
-    #[arg(long, value_name = "ID", conflicts_with_all = ["node", "nodes"])]
+    #[arg(long, conflicts_with_all = ["node", "nodes"])]
     job: Option<String>,
     /// Print a JSON object: summary, outage, resources, differences, kernel_warnings, events; for a job, summary and causes
     #[arg(long)]
