@@ -9,6 +9,7 @@ use crate::scene::Scene;
 use crate::shares::{self, Shares};
 use peermon_api::workloads::{READ, WRITTEN};
 use peermon_api::{Error, UserView};
+use std::collections::BTreeSet;
 
 const DEVICE_BUSY: &str = "node_disk_io_time_seconds_total";
 const DEVICE_BYTES: [&str; 2] = [
@@ -61,16 +62,22 @@ pub(super) async fn shares(scene: &Scene<'_>) -> Result<Shares, Error> {
 }
 
 /// A service has no user of its own, but its listed processes may all have one.
+///
+/// One list is not enough, because a service is root's for a moment while it starts.
 fn add_user(scene: &Scene<'_>, usage: &mut ProgramUsage) {
-    let processes = scene.lists.iter().flat_map(|(_, list)| &list.processes);
-    let mut users = processes
-        .filter(|one| one.workload == usage.workload)
-        .map(|one| &one.user);
-    if let Some(first) = users
-        .next()
-        .filter(|first| usage.user.is_none() && users.all(|user| user == *first))
-    {
-        usage.user.clone_from(first);
+    let mut users = BTreeSet::new();
+    let mut sightings = 0;
+    for (_, list) in &scene.lists {
+        let own = Vec::from_iter(
+            list.processes
+                .iter()
+                .filter(|one| one.workload == usage.workload),
+        );
+        sightings += usize::from(!own.is_empty());
+        users.extend(own.into_iter().map(|one| one.user.clone()));
+    }
+    if usage.user.is_none() && sightings > 1 && users.len() == 1 {
+        usage.user = users.pop_first().flatten();
     }
 }
 
