@@ -8,12 +8,7 @@ import type { Get } from "../../api/types";
 import { type Node, table } from "../../cluster/store";
 import { LARGE_CLUSTER, type Range } from "../../components/history/api";
 import type { Examined } from "../../components/panels/markers";
-import {
-  chooseMoment,
-  chosenMoment,
-  useMomentInUrl,
-  withinOutage,
-} from "./moment";
+import { chooseMoment, chosenMoment, useMomentInUrl, withinOutage } from "./moment";
 
 export type Explanation = Get["why"];
 
